@@ -1,31 +1,42 @@
-"""``ctl backup``: saves a whole cluster to one file, and restores a new cluster from it.
+"""``ctl backup``: saves a whole cluster, and restores a new cluster from it.
 
-Images, volumes and logs are not included. ``ctl/local/backup`` has the format.
+A backup is a file with the objects, keys and settings. A full backup is a directory that also has images and volumes.
+``ctl/local/backup`` has both formats.
 """
 
 import asyncio
 import os
-import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from ctl.admin.down import bring_down
 from ctl.admin.snapshot import partial_file, save_to
+from ctl.admin.up import bring_up
 from ctl.client.context import Context
 from ctl.lib.console.spinner import spinner
 from ctl.lib.parsing import cli
+from ctl.local.backup import full
 from ctl.local.backup.archive import FORMAT as FORMAT
 from ctl.local.backup.archive import STORE, pack, settings_of, unpack
 from ctl.local.backup.restore import populate
+from ctl.local.backup.scratch import partial_directory
 from ctl.local.backup.volumes import VolumeRelocation
 from ctl.local.external_etcd import flags as etcd
+from ctl.local.host import processes, supervisor_client
 from ctl.local.host.rootless.namespaces import as_root
+from ctl.local.host.runtime import ensure_runtime
+from ctl.local.state import components
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError, NotWritable
+from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
+from ctl.local.state.losses import check_backup_keys
 from ctl.local.state.owned_files import SCRATCH_PREFIX
-from ctl.local.state.resolution import check, node_address
+from ctl.local.state.resolution import check, node_address, resolve_settings
 from ctl.local.state.settings import Settings, flag, read_settings, write_settings
 from ctl.local.state.staging import staged
 from knarr.files import make_directory
@@ -36,8 +47,17 @@ BACKUPS_MAX = 10
 @cli.command()
 @as_root("ctl backup create")
 @spinner("Creating the backup")
-def create(context: Context, file: Path | None = cli.argument(type=cli.PATH, required=False)) -> None:
+def create(
+    context: Context,
+    file: Path | None = cli.argument(type=cli.PATH, required=False),
+    is_full: bool = cli.option(
+        "--full", help="Also save images and volumes. FILE is then a directory, and the cluster stops meanwhile."
+    ),
+) -> None:
     """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret.
+
+    Images and volumes are saved only with --full: use that before 'ctl down --purge'. No backup has Docker's
+    containers and networks, or logs.
 
     Without FILE, the backup is written to 'backups' in the state directory, which keeps the last ten. Each control
     plane does this automatically twice a day.
@@ -46,6 +66,12 @@ def create(context: Context, file: Path | None = cli.argument(type=cli.PATH, req
     settings = read_settings(layout)
     if settings.joined:
         raise LocalClusterError("this host has no copy of the store: run 'ctl backup create' on a control plane")
+    if layout.config.exists():
+        check_backup_keys(layout, settings, str(layout.pki))
+    if is_full:
+        if file is None:
+            raise LocalClusterError("--full needs a directory, as in 'ctl backup create --full ~/knarr-backup'")
+        return _write_full(context, settings, file.resolve())
     if file is not None:
         return _write(context, settings, file)
     try:
@@ -59,16 +85,74 @@ def create(context: Context, file: Path | None = cli.argument(type=cli.PATH, req
 
 
 def _write(context: Context, settings: Settings, file: Path) -> None:
-    layout = context.layout
-    cluster = LocalCluster(layout, settings)
-    with partial_file(file) as partial, tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
-        snapshot = Path(scratch, STORE)
-        if settings.store:
-            _save_objects(cluster, snapshot, Path(scratch))
-        else:
-            asyncio.run(save_to(*context.store(), snapshot))
-        pack(partial, cluster, snapshot)
+    with partial_file(file) as partial:
+        _write_archive(context, settings, partial, partial.parent)
     cli.echo(f"saved the cluster to {file} ({file.stat().st_size >> 10} KiB), without images and volumes")
+    cli.echo("note: 'ctl backup create --full DIRECTORY' also saves images and volumes", err=True)
+
+
+def _write_archive(context: Context, settings: Settings, file: Path, scratch: Path, is_stopped: bool = False) -> None:
+    """Write the objects, keys and settings. ``is_stopped``: read the files of the built-in store."""
+    layout = context.layout
+    cluster, snapshot = LocalCluster(layout, settings), scratch / STORE
+    if settings.store:
+        _save_objects(cluster, snapshot, scratch)
+    elif is_stopped:
+        _copy_store(layout.state_dir / "store", snapshot, scratch)
+    else:
+        asyncio.run(save_to(*context.store(), snapshot))
+    pack(file, cluster, snapshot)
+
+
+def _write_full(context: Context, settings: Settings, directory: Path) -> None:
+    layout = context.layout
+    full.check_destination(directory, layout)
+    has_objects = layout.config.exists() or (layout.state_dir / "store").exists() or bool(settings.store)
+    with ExitStack() as stack:  # so that the backup is kept even if the cluster does not start again
+        with partial_directory(directory) as partial:
+            stack.enter_context(_stopped(LocalCluster(layout, settings)))
+            if has_objects:
+                _write_archive(context, settings, partial / full.OBJECTS, partial.parent, is_stopped=True)
+            contents = full.save_data(layout, partial)
+        size = sum(file["size"] for file in contents.files.values())
+        cli.echo(
+            f"saved {'the cluster with ' if has_objects else ''}{contents.summary} to {directory} ({size >> 10} KiB)"
+        )
+    omitted = "Docker's containers and networks, logs, emptyDir volumes, and data outside the state directory"
+    outside = (
+        f"hostPath volumes, bind mounts, other hosts{f', images in {settings.runtime}' if settings.runtime else ''}"
+    )
+    cli.echo(f"note: not in the backup: {omitted} ({outside})", err=True)
+
+
+@contextmanager
+def _stopped(cluster: LocalCluster) -> Iterator[None]:
+    """Keep the cluster stopped and locked during the block, so that objects and volumes are of the same moment."""
+    layout = cluster.layout
+    supervisor_client.interrupt(layout)
+    with ExitStack() as after_unlock, exclusive(layout):
+        running = {item.name for item in components.components(cluster) if processes.find(item, layout)}
+        is_up = bool(running - {"cri_runtime"})
+        if running and not is_up:
+            after_unlock.callback(ensure_runtime, layout)
+        try:
+            bring_down(layout, cli.echo)
+            yield
+        finally:
+            if is_up:
+                bring_up(LocalCluster(layout, resolve_settings(layout)), cli.echo)
+
+
+def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:
+    """Write a snapshot of a store that is not running. Raises LocalClusterError, OSError."""
+    from raftstore.errors import StorageError
+    from raftstore.snapshot import salvage
+
+    (scratch / "database").mkdir()
+    try:
+        salvage(data_dir, file, scratch / "database")
+    except StorageError as err:
+        raise LocalClusterError(f"cannot read the store in {data_dir}: {err}") from err
 
 
 def _save_objects(cluster: LocalCluster, file: Path, scratch: Path) -> None:
@@ -97,6 +181,8 @@ def restore(
 ) -> None:
     """Restore a cluster from the objects, keys and settings in FILE. 'ctl up' starts it.
 
+    If FILE is the directory of a full backup, it is verified, and its images and volumes are restored too.
+
     This host replaces the one that created FILE. The other hosts must join again. With --store-endpoints, the objects
     are written to an etcd cluster, regardless of where they were stored before.
     """
@@ -108,10 +194,22 @@ def restore(
                 f"there is a cluster in {layout.state_dir}, which a backup does not replace: choose another "
                 "--state-dir, or copy the volumes and backups that you need out of it, and run 'ctl down --purge'"
             )
+        contents = full.verify(file) if file.is_dir() else None
+        if contents and full.OBJECTS not in contents.files:
+            if store:
+                raise LocalClusterError(f"the backup in {file} has no objects: omit --store-endpoints")
+            settings = resolve_settings(layout, node_ip=node_ip, port_offset=port_offset)
+            with staged(layout) as stage:
+                _restore_data(file, contents, stage)
+                write_settings(stage, settings)
+            cli.echo(f"restored {contents.summary}")
+            return
         try:
             with staged(layout) as stage:
+                if contents:
+                    _restore_data(file, contents, stage)
                 (unpacked := stage.state_dir / f"{SCRATCH_PREFIX}backup").mkdir()
-                metadata = unpack(file, unpacked)
+                metadata = unpack(file / full.OBJECTS if contents else file, unpacked)
                 settings = settings_of(metadata, node_ip or node_address(), port_offset)
                 settings = check(replace(settings, store=store or "", store_prefix=requested["store_prefix"] or ""))
                 volumes = VolumeRelocation(layout, settings)
@@ -120,12 +218,20 @@ def restore(
                 write_settings(stage, settings)
         except OSError as err:
             raise NotWritable(layout.state_dir, err) from err
+    if contents:
+        cli.echo(f"restored {contents.summary}")
     made = metadata.get("made", "an unknown time")
     cli.echo(f"restored the cluster as of {made}: 'ctl up' starts it, with the node {settings.node_name}")
     if missing := {path: before for path, before in volumes.paths.items() if not path.exists()}:
-        cli.echo("note: a backup has no volumes. Their pods start once you copy or create these directories:", err=True)
+        lack = "the backup lacks some volumes" if contents else "a backup has no volumes without --full"
+        cli.echo(f"note: {lack}. Their pods start once you copy or create these directories:", err=True)
         for path, before in missing.items():
             cli.echo(f"  {path}" + ("" if str(path) == before else f" (was {before})"), err=True)
+
+
+def _restore_data(directory: Path, contents: full.Contents, stage: Layout) -> None:
+    for warning in full.restore_data(directory, contents, stage):
+        cli.echo(f"warning: {warning}", err=True)
 
 
 backup = cli.Group(

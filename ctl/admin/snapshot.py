@@ -12,6 +12,7 @@ from ctl.client.context import Context
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.printing.table import render
+from ctl.local.backup.scratch import NEW, scratch_for
 from knarr.files import sync_directory
 
 if TYPE_CHECKING:
@@ -28,18 +29,16 @@ def save(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
 
 @contextmanager
 def partial_file(file: Path) -> Iterator[Path]:
-    """A temporary path next to ``file`` that is renamed to it if the block succeeds. Raises CtlError."""
+    """A path in a scratch directory that is renamed to ``file`` if the block succeeds. Raises CtlError."""
     if file.exists() and not file.is_file():  # do not replace /dev/null and the like
         raise CtlError(f"cannot write {file}: it is not a regular file")
-    partial = file.with_name(file.name + ".part")
     try:
-        yield partial
-        partial.rename(file)
+        with scratch_for(file) as scratch:
+            yield scratch / NEW
+            (scratch / NEW).rename(file)
         sync_directory(file.parent)
     except OSError as err:
         raise CtlError(f"cannot write {file}: {err.strerror or err}") from err
-    finally:
-        partial.unlink(missing_ok=True)
 
 
 async def save_to(endpoints: Sequence[str], tls: "TLS | None", file: Path) -> int:

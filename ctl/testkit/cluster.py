@@ -8,6 +8,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
@@ -18,7 +19,7 @@ from ctl.client.context import RUNTIME_CHOICES
 from ctl.lib import defaults
 from ctl.lib.errors import CtlError
 from ctl.local.state.layout import Layout
-from ctl.testkit.keeper import KEEP, READY, STATE, STOP
+from ctl.testkit.keeper import KEEP, READY, STATE, STOP, WARNINGS
 from ctl.testkit.namespace import Namespace
 from ctl.testkit.options import Options, resolve_options
 from ctl.testkit.rest import RestClient
@@ -114,6 +115,8 @@ class TemporaryCluster:
             is_about_host = self.containers and not self._snapshot and "node spec" not in text
             hint = f"\n{WITHOUT_CONTAINERS}" if is_about_host else ""
             raise CtlError(f"the test cluster did not start: {text}{hint}")
+        for warning in (self._directory / WARNINGS).read_text().splitlines():
+            warnings.warn(warning, stacklevel=2)
 
     def _start_keeper(self, status: int) -> None:
         """Start the keeper, which inherits the locks on its output files."""

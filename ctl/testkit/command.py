@@ -5,7 +5,9 @@ import shlex
 import signal
 import subprocess
 import tempfile
+import warnings
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from ctl.client.context import Context
@@ -70,8 +72,15 @@ def test_cluster(
         check_destination(save)
     if context.state_dir:
         os.environ["KNARR_STATE_DIR"] = str(context.state_dir)  # its images are shared
+        if not no_containers and not os.path.lexists(context.state_dir):
+            cli.echo(f"warning: the test cluster starts without your images: there is no {context.state_dir}", err=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with TemporaryCluster(nodes, not no_containers, node_specs=node_specs or (), snapshot=snapshot) as cluster:
+    cluster = TemporaryCluster(nodes, not no_containers, node_specs=node_specs or (), snapshot=snapshot)
+    with ExitStack() as stack:
+        with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
+            stack.enter_context(cluster)
+        for warning in caught:
+            cli.echo(f"warning: {warning.message}", err=True)
         if command:
             apply_variables(os.environ, cluster.env)
             code = _run(command)

@@ -1,65 +1,69 @@
-"""Gives a new cluster the images and the build cache of another state directory, without writing to that directory.
+"""Gives a temporary cluster the images of the user and of a snapshot.
 
-Blobs never change, so the new store links to them. The catalog and the records of the build cache are copied. Unpacked
-layers and cache mounts are not shared, because a runtime changes them: it unpacks a layer when it first needs it.
+If a name has different images in the two, the user's images at the time of the snapshot decide:
+
+| the user's image of that name | the cluster gets |
+| --- | --- |
+| was the snapshot's, and has been replaced since | the user's |
+| is unchanged, so the saved cluster has replaced it | the snapshot's |
+| has changed too, or the snapshot has no record of it | the one that was created last, with a warning |
 """
 
-import os
-import shutil
+import json
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 
+from cri_runtime.images.oci.digest import Digest
 from ctl.lib.errors import CtlError
+from ctl.local.backup.checksums import Damaged
+from ctl.local.backup.images import blob_path, read_catalog, share_images
+from knarr.image_names import familiar
 
-STORE = Path("cri", "images")
-CATALOG, BLOBS, BUILD_CACHE = "catalog.json", "blobs", "build-cache"
-
-
-def share_images(source_dir: Path, target_dir: Path, is_independent: bool = False) -> None:
-    """Add the images of the state directory ``source_dir``, if it has any, to ``target_dir``, where no runtime runs.
-
-    A name that both have moves to the source's image. ``is_independent``: the target must outlive the source.
-    """
-    source, target = source_dir.absolute() / STORE, target_dir / STORE
-    if not os.access(source / CATALOG, os.R_OK):
-        return
-    target.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if (target / CATALOG).exists():  # first: a running store adds blobs before their image
-        _merge_catalog(source / CATALOG, target / CATALOG)
-    else:
-        shutil.copyfile(source / CATALOG, target / CATALOG)
-    (target / BUILD_CACHE).mkdir(mode=0o700, exist_ok=True)
-    for record in (source / BUILD_CACHE).glob("[0-9a-f]*"):
-        with suppress(FileNotFoundError):  # it has just been pruned
-            shutil.copyfile(record, target / BUILD_CACHE / record.name)
-    for directory in (source / BLOBS).glob("*"):
-        links = target / BLOBS / directory.name
-        links.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for blob in directory.iterdir():
-            _link(blob, links / blob.name, is_independent)
+USER_IMAGES = "user-images.json"
+"""The file beside a temporary cluster's state directory with the result of :func:`add_user_images`."""
 
 
-def _merge_catalog(source: Path, target: Path) -> None:
-    from cri_runtime.images.storage import catalog
-
+def add_user_images(user_dir: Path, targets: Sequence[Path], warn: Callable[[str], None]) -> dict[str, Digest]:
+    """Share the user's images with the nodes in ``targets``, and return their IDs by name. Raises CtlError, OSError."""
     try:
-        added, table = catalog.load(source), catalog.load(target)
-    except ValueError as err:
-        raise CtlError(f"cannot read the images of {source.parent}: {err}") from err
-    images = {**table.images, **{key: row for key, row in added.images.items() if not row.removed}}
-    catalog.save(target, catalog.Table(images, {**table.names, **added.names}, {**table.artifacts, **added.artifacts}))
+        read_catalog(user_dir)
+    except OSError as err:
+        warn(f"the test cluster starts without your images: cannot read those in {user_dir}: {err.strerror}")
+        return {}
+    except Damaged as err:
+        raise CtlError(f"{err}; to start without your images, set KNARR_STATE_DIR to an empty directory") from err
+    for target in targets:
+        share_images(user_dir, target)
+    return _ids_by_name(targets[0])
 
 
-def _link(blob: Path, link: Path, is_independent: bool) -> None:
-    """Prefer a hard link, which outlives the original."""
-    if os.path.lexists(link):
-        return
-    with suppress(FileNotFoundError):  # it has just been removed
-        original = blob.resolve(strict=True)
-        try:
-            os.link(original, link)
-        except OSError:  # another file system
-            if is_independent:
-                shutil.copyfile(original, link)
+def add_snapshot_images(
+    directory: Path, recorded: Mapping[str, str], targets: Sequence[Path], warn: Callable[[str], None]
+) -> None:
+    """Add a snapshot's images to the user's. ``recorded`` is ``Snapshot.user_images``. Raises CtlError, OSError."""
+    current, saved, kept = _ids_by_name(targets[0]), _ids_by_name(directory), set()
+    for name in sorted(current.keys() & saved.keys()):
+        if recorded.get(name) == saved[name]:
+            kept.add(name)
+        elif current[name] not in (saved[name], recorded.get(name)):
+            conflict = f"your image {familiar(name)} differs from the one in the snapshot {directory}"
+            if _created_at(directory, saved[name]) > _created_at(targets[0], current[name]):
+                warn(f"{conflict}; using the snapshot's, which is newer. To test yours, build it in the test cluster")
             else:
-                link.symlink_to(original)
+                kept.add(name)
+                warn(f"{conflict}; using yours. Save the snapshot again to bring it up to date")
+    for target in targets:
+        share_images(directory, target, kept=kept)
+
+
+def _ids_by_name(directory: Path) -> dict[str, Digest]:
+    return {name: row.image_id for name, row in read_catalog(directory).names.items()}
+
+
+def _created_at(directory: Path, image_id: Digest) -> float:
+    """When an image was built; 0 if its config has no such time."""
+    with suppress(OSError, ValueError, KeyError, TypeError):
+        return datetime.fromisoformat(json.loads((directory / blob_path(image_id)).read_bytes())["created"]).timestamp()
+    return 0

@@ -18,7 +18,7 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -30,10 +30,13 @@ from ctl.testkit.options import Options
 from ctl.testkit.rest import RestClient
 from ctl.testkit.snapshots.metadata import read_metadata
 from ctl.testkit.snapshots.readiness import wait_for
+from ctl.testkit.snapshots.verify import verify_snapshot
 
 READY, STOP, KEEP = "ready", "stop", "keep"
 STATE = "state"
 """The name of the cluster's state directory in DIRECTORY."""
+WARNINGS = "warnings"
+"""The file in DIRECTORY with the warnings of a successful start, a line each."""
 POLL_S = 0.05
 
 
@@ -50,15 +53,19 @@ def main(directory: Path, owner: int, options: Options, images: str) -> None:
     status = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # a child must not inherit the lock
     layout = Layout(directory / STATE)
+    warnings: list[str] = []
     with ExitStack() as stack:
         try:
             options = _check_node_specs(options)
+            if options.snapshot:
+                verify_snapshot(Path(options.snapshot), read_metadata(Path(options.snapshot)), Path(images))
             if options.containers:
-                stack.enter_context(_with_containers(layout, options, Path(images)))
+                stack.enter_context(_with_containers(layout, options, Path(images), warnings.append))
             else:
                 stack.enter_context(control_plane(layout, options, is_stopped))
             if options.snapshot:
                 wait_for(RestClient(layout), read_metadata(Path(options.snapshot)).ready, is_stopped)
+            (directory / WARNINGS).write_text("\n".join(warnings))
             status.write(READY)
         except (CtlError, OSError) as err:
             status.write(str(err))
@@ -84,12 +91,12 @@ def _check_node_specs(options: Options) -> Options:
 
 
 @contextmanager
-def _with_containers(layout: Layout, options: Options, images: Path) -> Iterator[None]:
+def _with_containers(layout: Layout, options: Options, images: Path, warn: Callable[[str], None]) -> Iterator[None]:
     from ctl.lab.cluster import Cluster
     from ctl.local.state.nodes import nodes
     from ctl.local.state.resolution import node_name_of
     from ctl.local.state.settings import Settings, read_settings
-    from ctl.testkit.images import share_images
+    from ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
     from knarr.linux.privileges import NO_CONTAINERS
 
     layout.state_dir.mkdir()
@@ -98,11 +105,14 @@ def _with_containers(layout: Layout, options: Options, images: Path) -> Iterator
     settings = Settings(node_name_of(os.uname().nodename), "", nodes=options.nodes)
     try:
         if options.snapshot:
-            _restore(layout, options)
+            for warning in _restore(layout, options):
+                warn(warning)
             settings = read_settings(layout)
-        for node in nodes(settings):
-            for source in (images, *([Path(options.snapshot)] if options.snapshot else [])):
-                share_images(source, node.files(layout).state_dir)
+        targets = [node.files(layout).state_dir for node in nodes(settings)]
+        layout.state_dir.with_name(USER_IMAGES).write_text(json.dumps(add_user_images(images, targets, warn)))
+        if options.snapshot:
+            directory = Path(options.snapshot)
+            add_snapshot_images(directory, read_metadata(directory).user_images, targets, warn)
     except BaseException:
         if layout.settings.exists():  # without root, only 'ctl down' can remove the files of containers' users
             cluster.close()
@@ -113,11 +123,11 @@ def _with_containers(layout: Layout, options: Options, images: Path) -> Iterator
         yield
 
 
-def _restore(layout: Layout, options: Options) -> None:
-    """Create a stopped cluster from the snapshot, with address ranges that are free on this host."""
+def _restore(layout: Layout, options: Options) -> list[str]:
+    """Create a stopped cluster from the snapshot, with address ranges that are free on this host. Returns warnings."""
+    from ctl.local.backup import volume_archives
     from ctl.local.state.resolution import check, resolve_settings
     from ctl.local.state.settings import Settings, write_settings
-    from ctl.testkit.snapshots import volumes
     from ctl.testkit.snapshots.restore import restore_objects
 
     def choose(original: Settings) -> Settings:
@@ -127,7 +137,7 @@ def _restore(layout: Layout, options: Options) -> None:
     directory = Path(options.snapshot)
     settings, archives = restore_objects(directory, read_metadata(directory), layout, choose)
     write_settings(layout, settings)
-    volumes.transfer(volumes.UNPACK, layout, archives)
+    return volume_archives.transfer(volume_archives.UNPACK, layout, archives)
 
 
 if __name__ == "__main__":

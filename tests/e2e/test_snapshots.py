@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
+from support import releases
 from support.rootless_host import Computer
 
 from knarr import TemporaryCluster
@@ -156,3 +157,24 @@ def test_copies_run_alongside_the_original_and_share_nothing(tmp_path: Path) -> 
             expected = f"start\nstop\nstart\n{number}\n"
             assert app.exec("pod/db-0", "busybox", "wget", "-qO-", "db:8000/log") == expected
             assert urlopen(f"{app.url('service/db')}/log", timeout=60).read().decode() == expected
+
+
+@pytest.mark.long
+def test_a_snapshot_of_the_last_release_opens_and_is_verified() -> None:
+    with Computer() as user:
+        (release := user.directory / "release").mkdir()
+        old = f"PYTHONPATH={releases.unpack(releases.WITH_SNAPSHOTS, release)} ctl"
+        (user.home / "app.yaml").write_text(APP)
+        sh(user, f"{old} test-cluster --save old -- sh -c 'ctl image from-host busybox --tag db:1 && {DEPLOY}'")
+        assert "files" not in json.loads((user.home / "old/snapshot.json").read_text())
+        read = "ctl exec db-0 -- busybox grep -c start /data/log"
+        assert sh(user, f"ctl test-cluster --snapshot old --save new -- {read}") == "2\n"
+        assert sh(user, f"{old} test-cluster --snapshot new -- {read}") == "3\n"
+        for damage in (
+            "truncate -s 512 volumes/*",
+            "echo [] >cri/images/catalog.json",
+            "rm -r cri/images/blobs",
+            "truncate -s 20000 backup.tar",
+        ):
+            sh(user, f"rm -rf copy; cp -r old copy; cd copy; {damage}")
+            assert "is damaged" in sh(user, "! ctl test-cluster --snapshot copy -- true 2>&1")

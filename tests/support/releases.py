@@ -8,6 +8,7 @@ import pytest
 
 PROJECT = Path(__file__).parents[2]
 WITH_ENGINE, BEFORE_ENGINE = "192c479b", "0d933ba"
+WITH_SNAPSHOTS = "ed8828ca"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 

@@ -29,6 +29,7 @@ join 192.0.2.1:7443 --token TOKEN --ca-hash HASH
 leave
 recover
 backup create monday.tar
+backup create --full knarr-backup
 backup restore monday.tar
 metrics apiserver
 metrics --prometheus > prometheus.yml

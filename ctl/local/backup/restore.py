@@ -9,6 +9,7 @@ from ctl.local.backup.archive import KEYS, STORE
 from ctl.local.external_etcd import flags as etcd
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError
+from ctl.local.state.losses import check_backup_keys
 from ctl.local.state.pki import ensure_pki, write_private
 from ctl.local.state.settings import Settings
 from raftstore import snapshot
@@ -27,6 +28,7 @@ def populate(
     layout.pki.mkdir(mode=0o700)
     for path in (unpacked / KEYS).iterdir():
         write_private(layout.pki / path.name, path.read_bytes())
+    check_backup_keys(layout, settings, "the backup")
     ensure_pki(layout.pki, settings)
     try:
         if settings.store:

@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from ctl.lib.errors import CtlError
+from ctl.local.backup.checksums import Checksum, is_checksums
 
 FORMAT = 1
 METADATA, BACKUP, VOLUMES = "snapshot.json", "backup.tar", "volumes"
@@ -31,6 +32,10 @@ class Snapshot:
     """The names of the volumes that have an archive."""
     node_ports: list[int] = field(default_factory=list)
     """The node ports of all Services."""
+    user_images: dict[str, str] = field(default_factory=dict)
+    """The IDs of the user's images when the saved cluster started, by name: see ``ctl.testkit.images``."""
+    files: dict[str, Checksum] = field(default_factory=dict)
+    """All other files of the snapshot. Earlier releases wrote neither this field nor ``user_images``."""
 
 
 def write_metadata(directory: Path, snapshot: Snapshot) -> None:
@@ -66,7 +71,9 @@ def read_metadata(directory: Path) -> Snapshot:
             } if all(isinstance(text, str) for text in (*specs, *ready, *volumes)) and all(
                 isinstance(port, int) for port in ports
             ):
-                return Snapshot(containers, nodes, specs, ready, volumes, ports)
+                images, files = stored.get("user_images", {}), stored.get("files", {})
+                if isinstance(images, dict) and is_checksums(files):
+                    return Snapshot(containers, nodes, specs, ready, volumes, ports, images, files)
     raise CtlError(f"{directory / METADATA} is damaged: {remedy}")
 
 

@@ -5,7 +5,6 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-from ctl.lib.errors import CtlError
 from ctl.local.backup.archive import saved_settings, unpack
 from ctl.local.backup.restore import populate
 from ctl.local.backup.volumes import VolumeRelocation
@@ -31,6 +30,4 @@ def restore_objects(
         adapt = Adaptation(original, settings, move_ports(snapshot.node_ports, Random()))
         populate(LocalCluster(layout, settings), Path(scratch), lambda key, value: adapt(*relocate(key, value)))
     files = {path: directory / VOLUMES / f"{path.name}.tar" for path in relocate.paths if path.name in snapshot.volumes}
-    if missing := [str(file) for file in files.values() if not file.is_file()]:
-        raise CtlError(f"the snapshot is damaged, without {' and '.join(missing)}: save it again")
     return settings, files

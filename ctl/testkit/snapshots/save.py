@@ -6,10 +6,8 @@ order and its files no longer change. The snapshot gets its name only when it is
 
 import asyncio
 import json
-import os
 import signal
 import sys
-import tempfile
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -17,19 +15,20 @@ from pathlib import Path
 from ctl.admin.snapshot import save_to
 from ctl.lab.cluster import Cluster
 from ctl.lib.errors import CtlError
-from ctl.local.backup import archive
+from ctl.local.backup import archive, volume_archives
+from ctl.local.backup.checksums import record_files
+from ctl.local.backup.images import check_images, share_images
+from ctl.local.backup.scratch import partial_directory
 from ctl.local.backup.volumes import claim_directories
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import STORE_CLIENT, Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.settings import read_settings
 from ctl.testkit import hollow
-from ctl.testkit.images import share_images
+from ctl.testkit.images import USER_IMAGES
 from ctl.testkit.rest import RestClient
-from ctl.testkit.snapshots import readiness, volumes
+from ctl.testkit.snapshots import readiness
 from ctl.testkit.snapshots.metadata import BACKUP, VOLUMES, Snapshot, check_destination, write_metadata
-from knarr.files import fsync, make_directory, sync_directory
-from knarr.linux.paths import Held
 
 STOP_TIMEOUT_S = 900.0
 
@@ -37,26 +36,20 @@ STOP_TIMEOUT_S = 900.0
 def save(layout: Layout, destination: Path, snapshot: Snapshot, resume: bool) -> None:
     """Save the cluster that ``snapshot`` describes. ``resume``: it is used afterwards. Raises CtlError, OSError."""
     check_destination(destination)
-    make_directory(destination.parent)
-    with tempfile.TemporaryDirectory(prefix=f".{destination.name}.part-", dir=destination.parent) as scratch:
-        partial, previous = Path(scratch, "new"), Path(scratch, "old")
-        partial.mkdir(mode=0o700)  # it has the cluster's keys and secrets
+    with partial_directory(destination) as partial:
         api = RestClient(layout)
         snapshot = replace(snapshot, ready=readiness.ready_names(api), node_ports=_node_ports(api))
         if snapshot.containers:
-            snapshot = replace(snapshot, volumes=_save_with_containers(layout, partial, snapshot.ready, resume))
+            user_images = json.loads(layout.state_dir.with_name(USER_IMAGES).read_bytes())
+            volumes = _save_with_containers(layout, partial, snapshot.ready, resume)
+            snapshot = replace(snapshot, volumes=volumes, user_images=user_images)
         else:
-            store = Path(scratch, archive.STORE)
+            store = partial.with_name(archive.STORE)
             asyncio.run(save_to([hollow.store_url(layout)], layout.tls(STORE_CLIENT), store))
             archive.pack(partial / BACKUP, LocalCluster(layout, hollow.settings(snapshot.nodes)), store)
-        write_metadata(partial, snapshot)
-        for path in (*partial.rglob("*"), partial):
-            with Held(os.open(path, os.O_RDONLY)) as fd:
-                fsync(fd)
-        if destination.exists():
-            destination.rename(previous)
-        partial.rename(destination)
-        sync_directory(destination.parent)
+        if layout.purging.exists() or not layout.pki.exists():  # its owner was killed, so files may have been missed
+            raise CtlError("the cluster was removed while it was being saved")
+        write_metadata(partial, replace(snapshot, files=record_files(partial)))
 
 
 def _node_ports(api: RestClient) -> list[int]:
@@ -71,10 +64,10 @@ def _save_with_containers(layout: Layout, directory: Path, ready: list[str], res
     cluster.ctl("backup", "create", str(directory / BACKUP))
     for node in reversed(nodes(settings)):  # the first node builds, so its names take precedence
         share_images(node.files(layout).state_dir, directory, is_independent=True)
+    check_images(directory)
     paths = [path for claims in claim_directories(settings).values() for path in (layout.state_dir / claims).glob("*")]
     if not (files := {path: directory / VOLUMES / f"{path.name}.tar" for path in paths if not path.suffix}):
         return []
-    (directory / VOLUMES).mkdir()
     stopped = readiness.container_ids(api)
     with ExitStack() as stack:
         if resume:
@@ -82,7 +75,7 @@ def _save_with_containers(layout: Layout, directory: Path, ready: list[str], res
             stack.callback(cluster.ctl, "up")
         if (result := cluster.run("down", timeout_s=STOP_TIMEOUT_S)).returncode:
             raise CtlError(f"cannot stop the cluster: {result.stderr.strip()}")
-        volumes.transfer(volumes.PACK, layout, files)
+        volume_archives.transfer(volume_archives.PACK, layout, files)
     return sorted(path.name for path in files)
 
 

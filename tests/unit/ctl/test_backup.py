@@ -23,7 +23,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.pki import ensure_pki
-from ctl.local.state.settings import Settings, own_address
+from ctl.local.state.settings import Settings, own_address, write_settings
 from ctl.local.state.staging import staged
 from protos.k8s.storage_v1_pb2 import StorageClass
 from raftstore import snapshot
@@ -209,3 +209,15 @@ def test_a_killed_restore_is_repeated_and_has_volumes_of_its_own(backup_file: Pa
     (new / "up.json").unlink()  # the remedy for damaged settings
     assert "contains pki and store of an earlier cluster" in ctl(new, *restore).stderr
     assert (new / "pki/ca.key").exists() and (new / "store/member").exists()
+
+
+@pytest.mark.root
+def test_a_damaged_ca_is_neither_saved_nor_replaced_by_a_restore(backup_file: Path, tmp_path: Path) -> None:
+    cluster = LocalCluster(layout := Layout(tmp_path / "old"), Settings("a", "127.0.0.1"))
+    write_settings(layout, cluster.settings)
+    layout.config.touch()
+    (layout.pki / "ca.key").write_text("damaged")
+    assert "ca.crt is missing or damaged" in ctl(layout.state_dir, "backup", "create", str(backup_file)).stderr
+    backup.pack(backup_file, cluster, tmp_path / "store")
+    assert "missing or damaged in the backup" in ctl(tmp_path / "new", "backup", "restore", str(backup_file)).stderr
+    assert not (tmp_path / "new").exists()

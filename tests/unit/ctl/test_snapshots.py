@@ -14,9 +14,9 @@ from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import OCI_MANIFEST, Descriptor
 from cri_runtime.images.storage import catalog
 from ctl.lib.errors import CtlError
+from ctl.local.backup.images import share_images
 from ctl.local.state.settings import NETWORKS, Settings
 from ctl.testkit.cluster import TemporaryCluster
-from ctl.testkit.images import share_images
 from ctl.testkit.snapshots.metadata import FORMAT, Snapshot, check_destination, write_metadata
 from ctl.testkit.snapshots.objects import Adaptation, move_ports
 
@@ -88,6 +88,7 @@ def test_the_images_of_a_snapshot_are_added_to_the_users(tmp_path: Path) -> None
     [
         ({"format": FORMAT + 1, "nodes": None}, {}, f"has format {FORMAT + 1}.*upgrade knarr"),
         ({"nodes": "two"}, {}, "snapshot.json is damaged"),
+        ({"files": {"backup.tar": 1}}, {}, "snapshot.json is damaged"),
         ({"ready": [1]}, {}, "snapshot.json is damaged"),
         ({"nodes": 3}, {"nodes": 2}, "has 3 nodes"),
         ({"containers": True}, {"containers": False}, "is of a cluster with containers"),

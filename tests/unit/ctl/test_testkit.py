@@ -12,9 +12,9 @@ import pytest
 
 from control.api.codec import from_json
 from ctl.lib.errors import CtlError
+from ctl.local.backup.images import share_images
 from ctl.testkit.cluster import TemporaryCluster
 from ctl.testkit.environment import client_environment
-from ctl.testkit.images import share_images
 from ctl.testkit.namespace import Namespace
 from ctl.verbs.read.readiness import READY, SETTLE_S, STABLE_S, Progress, State, Verdict, check_object, check_pod
 

@@ -1,0 +1,106 @@
+"""Packs and unpacks volumes: ``python -m ctl.local.backup.volume_archives pack|unpack STATE_DIR``.
+
+Its input is JSON, with the archive of each directory. It is a program because, without root, only a process in the
+cluster's user namespace can read and create the files of a container's users, and it cannot leave that again.
+"""
+
+import json
+import os
+import stat
+import subprocess
+import sys
+import tarfile
+from collections.abc import Mapping
+from pathlib import Path
+
+from ctl.lib.errors import CtlError
+from ctl.local.backup.checksums import Damaged
+from ctl.local.state.layout import Layout
+from knarr.files import make_directory
+from knarr.linux import archives
+from knarr.linux.paths import Held
+
+PACK, UNPACK = "pack", "unpack"
+TOP = "volume"
+"""The name of the volume's own directory in its archive. It is a member, because it has an owner and a mode, too."""
+
+
+def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]:
+    """Pack or unpack volumes. ``files`` has the archive of each directory. Returns warnings. Raises CtlError."""
+    if os.geteuid() == 0 or not files:
+        return _transfer(verb, files)
+    pairs = json.dumps({str(directory): str(file) for directory, file in files.items()})
+    argv = [sys.executable, "-P", "-m", __name__, verb, str(layout.state_dir)]
+    result = subprocess.run(argv, input=pairs, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise CtlError(result.stderr.strip())
+    return result.stdout.splitlines()
+
+
+def read_owners(file: Path) -> set[archives.Owner]:
+    """The owners of the files in an archive. Raises Damaged if it is incomplete, and OSError."""
+    try:
+        with tarfile.TarFile(file) as archive:
+            owners = {(member.uid, member.gid) for member in archive}
+            # tarfile takes a truncated or corrupt header for the end. The real end is followed by two blocks.
+            if owners and file.stat().st_size == archive.offset + 2 * tarfile.BLOCKSIZE:
+                return owners
+    except FileNotFoundError:
+        raise Damaged(f"{file.name} is missing") from None
+    except (tarfile.TarError, ValueError, OverflowError):
+        pass
+    raise Damaged(f"{file.name} is truncated or corrupt")
+
+
+def _transfer(verb: str, files: Mapping[Path, Path]) -> list[str]:
+    warnings = []
+    for directory, file in files.items():
+        try:
+            if verb == PACK:
+                _pack(directory, file)
+            elif lost := _unpack(directory, file):
+                warnings.append(
+                    f"files of {', '.join(f'{uid}:{gid}' for uid, gid in lost)} in the volume {directory.name} now "
+                    "belong to root, because this cluster lacks these IDs: 'ctl doctor' shows how to get more"
+                )
+        except (OSError, archives.BadArchive) as err:
+            raise CtlError(f"cannot {verb} the volume {directory.name}: {err}") from err
+    return warnings
+
+
+def _pack(directory: Path, file: Path) -> None:
+    file.parent.mkdir(exist_ok=True)
+    with Held(os.open(directory, os.O_PATH | os.O_DIRECTORY)) as root, file.open("wb") as target:
+        target.writelines(archives.pack(root, "/", TOP))
+
+
+def _unpack(directory: Path, file: Path) -> list[archives.Owner]:
+    """Returns the owners that could not be restored."""
+    make_directory(scratch := directory.with_name(".partial"), 0o700)
+    with file.open("rb") as source:
+        archives.unpack_into(scratch, source)
+    if not stat.S_ISDIR((scratch / TOP).lstat().st_mode):
+        raise archives.BadArchive(f"{file} does not contain a directory")
+    (scratch / TOP).rename(directory)
+    lost = [owner for owner in sorted(read_owners(file)) if not _try_chown(scratch, owner)]
+    scratch.rmdir()
+    return lost
+
+
+def _try_chown(path: Path, owner: archives.Owner) -> bool:
+    try:
+        os.chown(path, *owner)
+    except OSError:
+        return False
+    return True
+
+
+if __name__ == "__main__":
+    from ctl.local.host.rootless.namespaces import inside
+
+    try:
+        requested = {Path(directory): Path(file) for directory, file in json.load(sys.stdin).items()}
+        with inside(Layout(Path(sys.argv[2])), "copying volumes"):
+            sys.stdout.writelines(f"{warning}\n" for warning in _transfer(sys.argv[1], requested))
+    except CtlError as error:
+        sys.exit(str(error))

@@ -1,0 +1,46 @@
+"""Checks a snapshot before a cluster starts from it.
+
+A snapshot has the checksums of its files. If an earlier release has saved it without them, the images are checked
+against their digests, the store against its own checksum, and the volumes for being complete. A change within a file of
+such a volume goes unnoticed.
+"""
+
+import os
+from pathlib import Path
+
+from ctl.lib.errors import CtlError
+from ctl.local.backup.checksums import Checksum, Damaged, verify_files
+from ctl.testkit.snapshots.metadata import VOLUMES, Snapshot
+
+LARGE_BYTES = 16 << 20
+
+
+def verify_snapshot(directory: Path, snapshot: Snapshot, user_dir: Path) -> None:
+    """Raise CtlError if the snapshot is damaged. ``user_dir`` is the user's state directory. Raises OSError."""
+
+    def should_hash(name: str) -> bool:
+        # The cluster uses the user's copy of a layer if there is one. Reading gigabytes would delay every start.
+        return files[name]["size"] < LARGE_BYTES or "/blobs/" not in name or not os.access(user_dir / name, os.R_OK)
+
+    try:
+        files = snapshot.files or _check_without_checksums(directory, snapshot)
+        verify_files(directory, files, should_hash)
+    except Damaged as err:
+        remedy = f"copy it again, or save it again with 'ctl test-cluster --save {directory} -- COMMAND'"
+        raise CtlError(f"the snapshot in {directory} is damaged ({err}): {remedy}") from err
+
+
+def _check_without_checksums(directory: Path, snapshot: Snapshot) -> dict[str, Checksum]:
+    """Check the volumes and the catalog, and return the checksums that the images have. Raises Damaged."""
+    if not snapshot.containers:
+        return {}
+    from ctl.local.backup.images import CATALOG, STORE, read_catalog, required_blobs
+    from ctl.local.backup.volume_archives import read_owners
+
+    for name in snapshot.volumes:
+        read_owners(directory / VOLUMES / f"{name}.tar")
+    had_images = (directory / STORE).parent.exists() or any(name.startswith("pods/") for name in snapshot.ready)
+    if had_images and not (directory / STORE / CATALOG).exists():
+        raise Damaged(f"{STORE / CATALOG} is missing")
+    manifests = [row.manifest for row in read_catalog(directory).images.values() if not row.removed]
+    return {name: checksum for item in manifests for name, checksum in required_blobs(directory, item).items()}

@@ -1,0 +1,162 @@
+"""A user's data survives a purge in a full backup, and a test cluster is never mistaken for the user's own."""
+
+import json
+import os
+import subprocess
+from collections.abc import Callable, Iterator
+
+import pytest
+from support.rootless_host import Computer
+from support.waiting import until
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+Shell = Callable[..., str]
+DATABASE = """
+import signal, sqlite3
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+db = sqlite3.connect("/data/db")
+db.executescript("pragma journal_mode=wal; create table if not exists log (event); insert into log values ('start')")
+open("/dev/shm/ready", "w").close()
+signal.sigwait([signal.SIGTERM])
+db.executescript("insert into log values ('stop')")
+"""
+QUERY = """
+import os, sqlite3, time
+while not os.path.exists("/dev/shm/ready"):
+    time.sleep(0.05)
+print(os.stat("/data/db").st_uid, *(row[0] for row in sqlite3.connect("/data/db").execute("select * from log")))
+"""
+POD = f"""
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {{name: db}}
+spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {{name: db}}
+spec:
+  nodeSelector: {{disk: fast}}
+  securityContext: {{runAsUser: 999}}
+  volumes: [{{name: data, persistentVolumeClaim: {{claimName: db}}}}]
+  containers:
+  - name: db
+    image: "db:1"
+    command: [python3, -c, {json.dumps(DATABASE)}]
+    volumeMounts: [{{name: data, mountPath: /data}}]
+"""
+TWIN = """
+apiVersion: v1
+kind: Pod
+metadata: {name: twin, labels: {app: twin}}
+spec:
+  containers: [{name: web, image: "web:1", command: [busybox, sh, -c, "echo WHO >/index.html; busybox httpd -f"]}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: node-port}
+spec: {type: NodePort, selector: {app: twin}, ports: [{port: 80, nodePort: 30481}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: external}
+spec: {type: NodePort, externalIPs: [198.51.100.77], selector: {app: twin}, ports: [{port: 80}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: balancer}
+spec: {type: LoadBalancer, selector: {app: twin}, ports: [{port: 8000, targetPort: 80, nodePort: 30482}]}
+"""
+FETCH = """
+for name in node-port external balancer; do
+    url=$(ctl url service/$name --timeout=2m)
+    python -c "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], timeout=60).read().decode())" "$url"
+done
+"""
+
+
+@pytest.fixture
+def sh(request: pytest.FixtureRequest) -> Iterator[Shell]:
+    """Runs a script on a host of its own, as "root" or as "user". Keywords become environment variables."""
+    with Computer() as host:
+        prefix = host.as_user
+        if request.param == "root":
+            os.chown(host.home, 0, 0)
+            prefix = [*prefix[: prefix.index("setpriv")], *prefix[prefix.index("env") :]]
+
+        def run(script: str, **variables: str) -> str:
+            variables |= {"KNARR_STATE_DIR": f"{host.home}/state", "KNARR_WARM": "no"}
+            argv = [*prefix, *map("=".join, variables.items()), "sh", "-ec", f"cd; {script}"]
+            result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+            assert result.returncode == 0, f"{script}\n{result.stdout}{result.stderr}"
+            return result.stdout
+
+        yield run
+        run("ctl down --purge")
+
+
+@pytest.mark.parametrize(
+    ("sh", "nodes"), [("user", 1), pytest.param("root", 2, marks=pytest.mark.long)], indirect=["sh"]
+)
+def test_databases_and_images_survive_a_purge_in_a_full_backup(sh: Shell, nodes: int) -> None:
+    def query_both() -> list[str]:
+        sh('ctl container run -d --name db -v data:/data db:1 python3 -c "$DATABASE"', DATABASE=DATABASE)
+        in_pod = until(
+            lambda: sh('ctl exec db -- python3 -c "$QUERY"', QUERY=QUERY), "the pod", 200, retry_on=AssertionError
+        )
+        return [in_pod, sh('ctl container exec db python3 -c "$QUERY"', QUERY=QUERY)]
+
+    sh(f"ctl up --nodes {nodes} --node-spec {nodes}:label=disk=fast; ctl image from-host python3 --tag db:1")
+    sh('ctl container volume create --label kept=yes data; printf %s "$POD" | ctl apply -f -', POD=POD)
+    assert query_both() == ["999 start\n", "0 start\n"]
+    output = sh("ctl backup create --full saved 2>&1; ctl get pod db")
+    assert "the images and 2 volumes" in output and "not in the backup: Docker's containers" in output
+    sh("ctl down --purge; test ! -e state; ctl backup restore saved; rm -r saved; ctl up")
+    assert query_both() == ["999 start stop start\n", "0 start stop start\n"]
+    assert sh("ctl container volume ls -q --filter label=kept=yes") == "data\n"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sh", ["root", "user"], indirect=True)
+def test_a_full_backup_needs_no_cluster(sh: Shell) -> None:
+    run = "ctl container run --rm -v data:/data box:1 busybox"
+    sh(f"ctl image from-host busybox --tag box:1; {run} touch /data/first; ctl backup create --full saved")
+    sh(f"test -S state/run/docker.sock; {run} touch /data/second; ctl down; ctl backup create --full saved")
+    sh("test ! -e state/run; ctl down --purge; cp -r saved cut; truncate -s 1024 cut/volumes/*")
+    assert "is damaged" in sh("! ctl backup restore cut 2>&1")
+    sh("ctl backup restore saved")
+    assert sh(f"{run} ls /data").split() == ["first", "second"]
+
+
+@pytest.mark.parametrize("sh", ["root", pytest.param("user", marks=pytest.mark.long)], indirect=True)
+def test_urls_lead_to_their_own_cluster_if_two_have_the_same_manifests(sh: Shell) -> None:
+    deploy = f'printf %s "$TWIN" | ctl apply -f - >&2{FETCH}'
+    sh("ctl up; ctl image from-host busybox --tag web:1")
+    assert sh(deploy, TWIN=TWIN.replace("WHO", "mine")).split() == ["mine"] * 3
+    script = f"{deploy}\nunset KUBECONFIG DOCKER_HOST; KNARR_STATE_DIR=$HOME/state{FETCH}"
+    output = sh('ctl test-cluster --nodes 2 -- sh -ec "$SCRIPT"', SCRIPT=script, TWIN=TWIN.replace("WHO", "test"))
+    assert output.split() == ["test"] * 3 + ["mine"] * 3
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sh", ["user"], indirect=True)
+def test_a_copy_runs_the_images_that_were_built_after_its_snapshot(sh: Shell) -> None:
+    build = """printf 'FROM box:1\\nCMD ["busybox", "echo", "%s"]' $CODE >app/Dockerfile; ctl image build -t $TAG app"""
+    sh(f"mkdir app; ctl image from-host busybox --tag box:1; {build}", CODE="old", TAG="inherited:1")
+    sh('ctl test-cluster --save saved -- sh -c "$BUILD"', BUILD=build, CODE="old", TAG="built:1")
+    sh(f"for TAG in inherited:1 built:1; do {build}; done", CODE="new")
+    script = "ctl container run --network none inherited:1; ctl container run --network none built:1"
+    warning, *lines = sh(f"ctl test-cluster --snapshot saved -- sh -c '{script}' 2>&1").splitlines()
+    assert warning.startswith("warning: your image built:1 differs") and lines == ["new", "new"]
+    assert "without your images" in sh("ctl --state-dir typo test-cluster -- true 2>&1")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sh", ["user"], indirect=True)
+def test_substitutes_for_a_stopped_cluster_and_for_lost_files_are_announced(sh: Shell) -> None:
+    sh("ctl up; ctl down; ctl image from-host busybox --tag box:1")
+    sh("ctl container run -d --name web --stop-timeout 0 -p 8080:80 box:1 busybox httpd -f")
+    assert "a Service may have that name too" in sh("ctl url web 2>&1")
+    output = sh("ctl down; rm -r state/store state/pki/ca.key; ctl up 2>&1")
+    assert "ca.crt is missing or damaged" in output and "starts without the cluster's objects" in output

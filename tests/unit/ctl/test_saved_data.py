@@ -1,0 +1,179 @@
+"""Snapshots and full backups: damage is found, the right image wins, and a killed writer leaves nothing."""
+
+import hashlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support.waiting import until
+
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor
+from cri_runtime.images.storage import catalog
+from ctl.lib.errors import CtlError
+from ctl.local.backup import full, volume_archives
+from ctl.local.backup.checksums import record_files
+from ctl.local.backup.images import blob_path, read_catalog
+from ctl.local.backup.scratch import partial_directory
+from ctl.local.state.layout import Layout
+from ctl.testkit.cluster import TemporaryCluster
+from ctl.testkit.images import add_snapshot_images, add_user_images
+from ctl.testkit.snapshots.metadata import Snapshot, write_metadata
+from ctl.testkit.snapshots.verify import verify_snapshot
+
+NAME = "docker.io/library/app:1"
+
+
+def build(directory: Path, year: int) -> Digest:
+    """Give a state directory the image of that year, and return its ID."""
+
+    def store(media_type: str, content: object) -> Descriptor:
+        data = json.dumps(content).encode()
+        path = directory / blob_path(digest := Digest(f"sha256:{hashlib.sha256(data).hexdigest()}"))
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+        return Descriptor(media_type, digest, len(data))
+
+    config, layer = store(OCI_CONFIG, {"created": f"{year}-01-01T00:00:00.123456789Z"}), store(OCI_LAYER, year)
+    manifest = store(OCI_MANIFEST, {"schemaVersion": 2, "config": config.to_json(), "layers": [layer.to_json()]})
+    table = catalog.Table().with_image(config.digest, manifest, {NAME: manifest})
+    catalog.save(directory / "cri/images/catalog.json", table)
+    return config.digest
+
+
+@pytest.mark.parametrize(
+    ("before", "saved", "now", "expected", "is_warned"),
+    [
+        (2001, 2001, 2002, 2002, False),
+        (2002, 2002, 2001, 2001, False),  # a change was reverted, and the build came from the cache
+        (2002, 2001, 2002, 2001, False),
+        (2001, 2002, 2003, 2003, True),
+        (None, 2002, 2003, 2003, True),
+        (None, 2002, 2001, 2002, True),
+        (None, 2002, 2002, 2002, False),
+    ],
+)
+def test_a_snapshot_hides_no_later_build(
+    tmp_path: Path, before: int | None, saved: int, now: int, expected: int, is_warned: bool
+) -> None:
+    recorded = {NAME: build(tmp_path / "before", before)} if before else {}
+    ids = {saved: build(tmp_path / "saved", saved), now: build(tmp_path / "user", now)}
+    nodes, warnings = [tmp_path / "first", tmp_path / "second"], []
+    assert add_user_images(tmp_path / "user", nodes, warnings.append) == {NAME: ids[now]}
+    add_snapshot_images(tmp_path / "saved", recorded, nodes, warnings.append)
+    assert [read_catalog(node).names[NAME].image_id for node in nodes] == [ids[expected]] * 2
+    assert ["app:1" in warning for warning in warnings] == [True] * is_warned
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"version": 1}', '{"version": 1, "images": {"x": {}}}'])
+def test_the_users_images_are_not_omitted_silently(tmp_path: Path, text: str) -> None:
+    (file := tmp_path / "cri/images/catalog.json").mkdir(parents=True)  # not even root can read it
+    add_user_images(tmp_path, [tmp_path / "node"], (warnings := []).append)
+    assert "starts without your images" in warnings[0]
+    file.rmdir()
+    file.write_text(text)
+    with pytest.raises(CtlError, match="is not a valid catalog"):
+        add_user_images(tmp_path, [tmp_path / "node"], warnings.append)
+
+
+@pytest.mark.parametrize("has_checksums", [True, False])
+def test_every_missing_cut_or_changed_file_of_a_snapshot_is_found(tmp_path: Path, has_checksums: bool) -> None:
+    build(saved := tmp_path / "saved", 2001)
+    (tmp_path / "rows").mkdir()
+    for name, content in {"a": b"row", "b": bytes(2048), "c" * 120: b""}.items():
+        (tmp_path / "rows" / name).write_bytes(content)
+    volume_archives._pack(tmp_path / "rows", saved / "volumes/rows.tar")
+    files = record_files(saved)
+    snapshot = Snapshot(True, 1, volumes=["rows"], files=files if has_checksums else {})
+    assert len(files) == 5
+    for path in map(saved.joinpath, files):
+        verify_snapshot(saved, snapshot, tmp_path / "user")
+        content = path.read_bytes()
+        variants = [None, b"?" + content[1:], *(content[:size] for size in range(0, len(content), 128))]
+        if has_checksums and b"row" in content:
+            variants.append(content.replace(b"row", b"cow"))
+        for variant in variants:
+            path.unlink() if variant is None else path.write_bytes(variant)
+            with pytest.raises(CtlError, match=f"is damaged .*{path.name}.*save it again"):
+                verify_snapshot(saved, snapshot, tmp_path / "user")
+        path.write_bytes(content)
+
+
+def test_no_cluster_starts_from_a_damaged_snapshot(tmp_path: Path) -> None:
+    write_metadata(tmp_path, Snapshot(False, 1, files={"backup.tar": {"size": 1, "digest": "sha256:0"}}))
+    with pytest.raises(CtlError, match=r"damaged \(backup.tar is missing"), TemporaryCluster(snapshot=tmp_path):
+        pass
+
+
+def test_a_full_backup_replaces_only_another_and_has_no_damaged_image(tmp_path: Path) -> None:
+    layout, saved = Layout(tmp_path / "state"), tmp_path / "saved"
+    image_id = build(layout.state_dir, 2001)
+    full.save_data(layout, saved)
+    full.verify(saved)
+    full.check_destination(saved, layout)
+    (saved / "notes").touch()
+    for path in (saved, saved / "notes", tmp_path, layout.backups / "new"):
+        with pytest.raises(CtlError, match="choose a"):
+            full.check_destination(path, layout)
+    (layout.state_dir / blob_path(image_id)).unlink()
+    with pytest.raises(CtlError, match="the image app:1 is damaged"):
+        full.save_data(layout, tmp_path / "second")
+
+
+@pytest.mark.parametrize(
+    ("changes", "why"),
+    [
+        ({"format": 2}, "newer version"),
+        ({"files": []}, "is damaged"),
+        ({"archives": {"volumes/data": "missing.tar"}}, "is damaged"),
+        ({"archives": {"volumes/../../other": "cri/images/catalog.json"}}, "is damaged"),
+    ],
+)
+def test_invalid_contents_of_a_full_backup_are_refused(tmp_path: Path, changes: dict[str, object], why: str) -> None:
+    build(tmp_path / "state", 2001)
+    full.save_data(Layout(tmp_path / "state"), tmp_path / "saved")
+    file = tmp_path / "saved/contents.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | changes))
+    with pytest.raises(CtlError, match=why):
+        full.verify(file.parent)
+
+
+@pytest.mark.root
+def test_owners_that_cannot_be_restored_are_reported(tmp_path: Path) -> None:
+    (tmp_path / "rows").mkdir()
+    os.chown(tmp_path / "rows", 999, 998)
+    volume_archives.transfer("pack", Layout(tmp_path), {tmp_path / "rows": tmp_path / "rows.tar"})
+    argv = ["unshare", "--map-root-user", sys.executable, "-m", volume_archives.__name__, "unpack", tmp_path]
+    request = json.dumps({str(tmp_path / "copy"): str(tmp_path / "rows.tar")})
+    assert "files of 999:998 in the volume copy" in subprocess.check_output(argv, input=request, text=True)
+
+
+KILLED_WRITER = """
+import os, pathlib, sys
+from ctl.local.backup.scratch import partial_directory
+
+sys.addaudithook(lambda event, args: event == "os.rename" and args[0].endswith(sys.argv[2]) and os.killpg(0, 9))
+with partial_directory(pathlib.Path(sys.argv[1])) as partial:
+    (partial / "keys").touch()
+"""
+
+
+@pytest.mark.parametrize("renamed", ["saved", "new"])
+def test_a_killed_writer_leaves_only_the_previous_result(tmp_path: Path, renamed: str) -> None:
+    (tmp_path / "saved/previous").mkdir(parents=True)
+    argv = [sys.executable, "-c", KILLED_WRITER, tmp_path / "saved", renamed]
+    assert subprocess.call(argv, start_new_session=True) == -signal.SIGKILL
+    until(lambda: [*tmp_path.iterdir()] == [tmp_path / "saved"], "the cleanup")
+    assert [path.name for path in tmp_path.rglob("*")] == ["saved", "previous"]
+
+
+def test_a_writer_removes_abandoned_scratch_directories_only(tmp_path: Path) -> None:
+    with partial_directory(tmp_path / "saved") as first:
+        abandoned = shutil.copytree(first.parent, tmp_path / ".saved.part-abcd1234")
+        with partial_directory(tmp_path / "saved"):
+            assert first.exists() and not abandoned.exists()
