@@ -91,7 +91,7 @@ class Browser:
         for _ in range(10):
             await self.call("Page.navigate", url="about:blank")
             await self.call("Page.navigate", url=new_link())
-            for _ in range(100):
+            for _ in range(600):
                 if await self.run("document.getElementById('sign-out')?.title"):
                     return
                 await asyncio.sleep(0.1)

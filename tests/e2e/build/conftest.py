@@ -41,6 +41,10 @@ class NoNetwork:
         self.attached.add(sandbox_id)
         return Attachment(["10.0.0.1"], "eth0", "02:00:00:00:00:01")
 
+    async def make_private(self, sandbox_id: str) -> None:
+        """Check that the pod is attached."""
+        assert sandbox_id in self.attached
+
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """Remove the attachment."""
         self.attached.discard(sandbox_id)
