@@ -11,7 +11,8 @@ if TYPE_CHECKING:
     from protos.knarr import insight_pb2 as pb
 
 UNSUPPORTED_MESSAGE = (
-    "this cluster's API server does not support that: only knarr's own provides explanations and history"
+    "this cluster's API server does not support that: only knarr's own provides explanations and history, "
+    "to users with a client certificate"
 )
 
 

@@ -307,7 +307,9 @@ def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] 
     config = render_config(server, tls.ca, tls.cert, tls.key, marks=marks)
     try:
         if path.exists():
-            config = merge_config(config, read_config(path))
+            if not (old := read_config(path)):
+                raise ValueError("it is empty")
+            config = merge_config(config, old)
     except ValueError:
         effect = "commands now run as the administrator, in the namespace default"
         cli.echo(f"warning: {path} was damaged, and is replaced: {effect}", err=True)

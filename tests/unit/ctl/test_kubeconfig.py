@@ -371,6 +371,9 @@ def test_a_user_who_may_not_read_the_clusters_config_uses_the_context_from_up(
     add_cluster(files / "state", keep_context=True)
     assert server() == "127.0.0.1:7443", "although the current context is another's"
     assert server(state_dir=files / "state") == "127.0.0.1:7443"
+    run(["config", "set-context", "team", "--cluster=knarr", "--user=knarr", "--namespace=team"])
+    run(["config", "use-context", "team"])
+    assert Context().current_namespace() == "team", "the current context has priority over the administrator's"
 
 
 def test_without_a_local_cluster_the_users_kubeconfig_is_used(files: Path) -> None:

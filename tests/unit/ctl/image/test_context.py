@@ -82,15 +82,16 @@ def test_build_arguments_may_come_from_the_environment(monkeypatch: pytest.Monke
         _build_arg("UNSET")
 
 
-def test_proxies_in_dockers_config_become_build_arguments(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_proxies_in_dockers_config_become_build_arguments(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.delenv("SOURCE_DATE_EPOCH", raising=False)
     assert _build_args([]) == {}
     (tmp_path / "config.json").write_text('{"proxies": {"default": {"httpProxy": "http://p:3128", "noProxy": "x"}}}')
     assert _build_args(["NO_PROXY=y"]) == {"HTTP_PROXY": "http://p:3128", "NO_PROXY": "y"}
     (tmp_path / "config.json").write_text("{")
-    with pytest.raises(CtlError, match=r"cannot read .*config\.json"):
-        _build_args([])
+    assert _build_args([]) == {} and "config.json" in capsys.readouterr().err
 
 
 def test_source_date_epoch_comes_from_the_environment_unless_overridden(
