@@ -8,7 +8,7 @@ import grpc
 
 from knarr.rpc.http2 import frames, headers
 from knarr.rpc.http2.call import Call
-from knarr.rpc.http2.core import Events
+from knarr.rpc.http2.core import TURN_BYTES_MAX, Events
 from knarr.rpc.http2.frames import FRAME_BYTES_MAX, ErrorCode
 from knarr.rpc.http2.writer import DATA_HEAD, Writer
 
@@ -26,6 +26,7 @@ class Sender(Writer):
         super().__init__(events, is_client=False)
         self.when_idle: Callable[[], None] | None = None
         """Called when the last call has ended."""
+        self._turn_bytes = 0
 
     # -- for calls -----------------------------------------------------------------------------------------------
 
@@ -66,6 +67,10 @@ class Sender(Writer):
             await self.wait_drained(call)
             if call.done:
                 raise asyncio.CancelledError
+        self._turn_bytes += len(message)
+        if self._turn_bytes >= TURN_BYTES_MAX:  # frames are written, and the transport pauses, only between turns
+            self._turn_bytes = 0
+            await asyncio.sleep(0)
 
     def send_headers(self, call: Call) -> None:
         """See Writer."""

@@ -5,6 +5,7 @@ import hashlib
 import itertools
 import random
 import socket
+import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -40,6 +41,12 @@ class Images(images_pb2_grpc.ImagesServicer):
             yield pb.Progress(text=BIG if number == 50 else "", current_bytes=number)
         if request.image == "broken":
             await context.abort(grpc.StatusCode.UNAVAILABLE, "gone")
+
+    async def Save(self, request: pb.SaveRequest, context: Any) -> AsyncIterator[pb.Chunk]:
+        """Stream 32 MiB without ever waiting, in messages of the size that the request names."""
+        size = int(request.images[0])
+        for _ in range((32 << 20) // size):
+            yield pb.Chunk(data=bytes(size))
 
     async def Load(self, requests: AsyncIterator[pb.Chunk], context: Any) -> pb.LoadResponse:
         """Respond with the digest of the received data; abort as soon as a chunk begins with "no"."""
@@ -149,6 +156,19 @@ async def test_a_call_times_out_and_the_next_one_succeeds(ask: Ask) -> None:
 
 async def inspect(images: Any, timeout: float | None = None) -> Any:
     return await images.Inspect(pb.InspectRequest(image="x"), timeout=timeout)
+
+
+@pytest.mark.parametrize("size", [8 << 10, 32 << 10])
+async def test_the_server_does_not_buffer_a_whole_stream_for_a_large_window(ask: Ask, size: int) -> None:
+    async def count(images: Any) -> int:
+        return sum([len(chunk.data) async for chunk in images.Save(pb.SaveRequest(images=[str(size)]))])
+
+    tracemalloc.start()
+    try:
+        assert await ask(count) == 32 << 20
+        assert tracemalloc.get_traced_memory()[1] < 12 << 20
+    finally:
+        tracemalloc.stop()
 
 
 async def test_a_client_that_is_not_closed_warns_at_once(ask: Ask, tmp_path: Path) -> None:
