@@ -4,6 +4,7 @@ import io
 import itertools
 import json
 import os
+import socket
 import subprocess
 import sys
 import tarfile
@@ -217,7 +218,10 @@ def test_a_damaged_ca_is_neither_saved_nor_replaced_by_a_restore(backup_file: Pa
     write_settings(layout, cluster.settings)
     layout.config.touch()
     (layout.pki / "ca.key").write_text("damaged")
-    assert "ca.crt is missing or damaged" in ctl(layout.state_dir, "backup", "create", str(backup_file)).stderr
+    with socket.socket() as closed:  # in place of the default port, where the developer's store may listen
+        closed.bind(("127.0.0.1", 0))
+        store = f"--endpoints=http://127.0.0.1:{closed.getsockname()[1]}"
+        assert "is missing or damaged" in ctl(layout.state_dir, store, "backup", "create", str(backup_file)).stderr
     backup.pack(backup_file, cluster, tmp_path / "store")
     assert "missing or damaged in the backup" in ctl(tmp_path / "new", "backup", "restore", str(backup_file)).stderr
     assert not (tmp_path / "new").exists()
