@@ -25,8 +25,9 @@ SAVES = int(os.environ.get("KNARR_TEST_SAVES", "1000"))
 SAVES_PER_ROUND = 25
 SAVE_INTERVAL_S = 1.5
 """The history of objects is limited by its age, so it levels off only after ten minutes at a steady rate."""
-TOLERANCE = {"processes": 2, "threads": 4, "descriptors": 6, "mounts": 4, "memory_kib": 4 << 10, "disk_kib": 8 << 10}
-"""The growth from the third to the last quarter of the run. One descriptor that leaks in each round exceeds it."""
+TOLERANCE = {"processes": 2, "threads": 4, "descriptors": 6, "mounts": 4, "memory_kib": 4 << 10, "disk_kib": 16 << 10}
+"""The growth from the third to the last quarter of the run. One descriptor that leaks in each round exceeds it.
+The store's file grows in steps of up to 8 MiB; without compaction, it grows by 29 MiB in a quarter."""
 
 DOCKERFILE = 'FROM small\nCOPY page /\nCMD ["sh", "-c", "trap exit TERM; head -n 1 /page; sleep 9999 & wait"]\n'
 COMPOSE = {"services": {"web": {"build": "."}}}
