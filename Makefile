@@ -9,13 +9,15 @@ PROTOS := $(wildcard protos/*/*.proto)
 # If this variable is set, every process that make starts compiles its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo check test test-rest test-cgroup2 test-long lint bench judges docs screenshot demo-page protos clean
+.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long lint bench judges docs screenshot demo-page protos clean
 
 help:
 	@echo 'make demo        install everything and run the demo'
 	@echo 'make check       lint and test the files that changed since main, or FILE=..., in about a minute'
-	@echo 'make test        test every package, in under 10 minutes; without root, some tests are skipped'
-	@echo 'make test-rest   run the slower tests that CI also runs, in about 20 minutes (root)'
+	@echo 'make test        test every package, in about 5 minutes; without root, some tests are skipped'
+	@echo 'make test-rest   install system packages, and run the other tests of CI, in about 25 minutes (root)'
+	@echo 'make test-races  repeat make test in random order beside busy processes; takes PART=rest, ROUNDS= and SEED='
+	@echo 'make test-fresh  run make test in a minimal Debian root that has never run it (root)'
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
 	@echo 'make test-long   run the tests with the marker long, which takes hours, or those that match K=... (root)'
 	@echo 'make lint        run ruff, mypy and the import checks'
@@ -47,20 +49,28 @@ demo-page: $(VENV)/knarr
 		sed -E 's/(ok \(|up in |passed in )[0-9.]+ s/\1… s/' > docs/tutorials/demo.md
 
 # kubectl is installed from PyPI into the virtual environment, and tests/judges.sh puts docker's plugins there.
-test test-rest test-long bench: export PATH := $(PATH):/usr/sbin:$(CURDIR)/$(BIN):$(CURDIR)/$(VENV)/tools/bin
-test test-rest test-long: export KNARR_TEST_PLUGINS ?= $(CURDIR)/$(VENV)/docker/bin
+test test-rest test-races test-long bench: export PATH := $(PATH):/usr/sbin:$(CURDIR)/$(BIN):$(CURDIR)/$(VENV)/tools/bin
+test test-rest test-races test-long: export KNARR_TEST_PLUGINS ?= $(CURDIR)/$(VENV)/docker/bin
 
 # For example: make check FILE="ctl/main.py ctl/lib/parsing/cli.py"
 FILE ?=
 check: $(VENV)/tests
 	@$(BIN)/python -m tests.check $(FILE)
 
-# tests/support/parts.py divides the tests between these two.
-test: $(VENV)/tests judges
+# Markers divide the tests between these two. The first installs nothing outside the checkout.
+test: $(VENV)/tests
 	@$(BIN)/python -m tests.run quick
 
 test-rest: $(VENV)/tests judges
 	@$(BIN)/python -m tests.run rest
+
+PART ?= quick
+ROUNDS ?= 3
+test-races: $(VENV)/tests $(if $(filter rest,$(PART)),judges)
+	@$(BIN)/python -m tests.races --part=$(PART) --rounds=$(ROUNDS) $(if $(SEED),--seed=$(SEED))
+
+test-fresh: judges
+	@$(BIN)/python -m tests.fresh
 
 test-cgroup2: $(VENV)/tests judges
 	$(BIN)/python -m tests.guest --seconds 1800 -- $(BIN)/python -m pytest --timeout 900 \
@@ -97,11 +107,8 @@ judges: | $(BIN)/pip
 $(BIN)/pip:
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("knarr needs Python 3.11 or newer, this is %s: \
 	install one and run make PYTHON=/path/to/python3.11" % sys.version.split()[0])'
-	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
-	  command -v apt-get >/dev/null && [ "$$(id -u)" = 0 ] && apt-get update -qq && apt-get install -y -qq python3-venv >/dev/null; } || { \
-	  echo "knarr needs Python's venv module: install python3-venv (Debian, Ubuntu) or the full python3 package, and run make again"; exit 1; }
 	@echo 'Creating a virtual environment in $(VENV)'
-	@$(PYTHON) -m venv $(VENV)
+	@tools/create_venv.sh $(PYTHON) $(VENV)
 	-@$(BIN)/pip install --quiet --disable-pip-version-check 'pip>=25.1'  # the scripts of older ones load slowly
 
 # pip installs $(1), with one line of output per step. The target is touched only if pip succeeds.

@@ -4,13 +4,16 @@ import gc
 import os
 import signal
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets tests import ``support`` or ``chaos``
 
-from support import isolation, parts
+from support import isolation, parts, programs
+
+TESTS = Path(__file__).parent
 
 isolation.enter()
 
@@ -19,20 +22,48 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell's background jo
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--part", choices=("quick", "rest"), help="only the files of make test, or of make test-rest")
+    parser.addoption("--part", choices=("quick", "rest"), help="only the tests of make test, or of make test-rest")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not even import the files of the other part."""
-    part, tests = config.getoption("part"), Path(__file__).parent
-    if part and collection_path.match("test_*.py") and parts.part_of(collection_path.relative_to(tests)) != part:
-        return True
+    """``make test`` does not even import a file in which it cannot have a test, since each worker would."""
+    if config.getoption("part") == "quick" and collection_path.match("test_*.py"):
+        markers = {"quick"} if b"mark.quick" in collection_path.read_bytes() else set()
+        if parts.part_of(collection_path.relative_to(TESTS), markers) != "quick":
+            return True
     return None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    def part_of(item: pytest.Item) -> str:
+        return parts.part_of(item.path.relative_to(TESTS), {marker.name for marker in item.iter_markers()})
+
+    if part := config.getoption("part"):
+        items[:] = [item for item in items if part_of(item) == part]
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if os.geteuid() != 0 and item.get_closest_marker("root"):
         pytest.skip("needs root")
+    for marker in item.iter_markers("needs"):
+        programs.require(*marker.args)
+
+
+@pytest.fixture(autouse=True)
+def _collect_unclosed_resources(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Let an unclosed resource fail the test that opened it, and not the one during which it happens to be collected.
+
+    A collection is too slow to follow every test, so it follows those that leave a new descriptor open.
+    """
+    before = _open_descriptors()
+    yield
+    request.node.funcargs.clear()  # the values of the fixtures, which pytest would release only after its report
+    if _open_descriptors() - before:
+        gc.collect()
+
+
+def _open_descriptors() -> set[str]:
+    return set(os.listdir("/proc/self/fd"))  # noqa: PTH208
 
 
 def pytest_collection_finish() -> None:

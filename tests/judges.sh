@@ -7,54 +7,73 @@ set -eu
 required="etcd:etcd-server etcdctl:etcd-client containerd:containerd runc:runc crun:crun skopeo:skopeo umoci:umoci buildah:buildah docker-registry:docker-registry
         busybox:busybox haproxy:haproxy wrk:wrk nginx:nginx-light nft:nftables iptables:iptables ip:iproute2 faketime:faketime mkfs.ext4:e2fsprogs h2load:nghttp2-client
         qemu-system-x86_64:qemu-system-x86 debootstrap:debootstrap as:binutils aarch64-linux-gnu-as:binutils-aarch64-linux-gnu
-        pasta:passt slirp4netns:slirp4netns setcap:libcap2-bin newuidmap:uidmap gosu:gosu ps:procps curl:curl git:git ssh-add:openssh-client $*"
-# Node.js checks the .proto files, where it is installed: see docs/guides/grpc.md.
-modules=$(dirname "$0")/../.venv/node
-if command -v npm >/dev/null 2>&1 && [ ! -d "$modules/node_modules/@grpc/proto-loader" ]; then
-    echo "Installing @grpc/grpc-js and @grpc/proto-loader in .venv, by npm"
-    npm install --silent --no-audit --no-fund --prefix "$modules" @grpc/grpc-js @grpc/proto-loader >/dev/null ||
-        echo "tests: npm could not install @grpc/grpc-js, the test that needs it will skip"
-fi
-# Docker's plugins test the engine, where docker is installed. Debian 12 has none, but conda-forge does.
-plugins=$(dirname "$0")/../.venv/docker
-if command -v docker >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1 && [ ! -d "$plugins/bin" ]; then
-    echo "Installing docker-buildx and docker-compose in .venv, from conda-forge"
-    micromamba create --yes --quiet --no-deps --prefix "$(realpath -m "$plugins")" --channel conda-forge \
-        docker-buildx docker-compose >/dev/null ||
-        echo "tests: micromamba could not install docker's plugins, the tests that need them will skip"
-fi
+        pasta:passt slirp4netns:slirp4netns setcap:libcap2-bin newuidmap:uidmap gosu:gosu ps:procps curl:curl git:git ssh-add:openssh-client
+        zsh:zsh fish:fish cc:gcc openssl:openssl systemd-analyze:systemd npm:npm $*"
+venv=$(realpath -m "$(dirname "$0")/../.venv")
+# The virtual environment has an etcd of another version, which must not pass for the system's.
+PATH=$(echo "$PATH:/usr/sbin" | tr : '\n' | while read -r directory; do
+    [ -e "$directory/../pyvenv.cfg" ] || echo "$directory"
+done | paste -sd:)
 
-# Only the long tests run Helm, Tilt, k9s, Traefik and dev containers.
-tools=$(dirname "$0")/../.venv/tools
-if [ $# != 0 ] && command -v micromamba >/dev/null 2>&1 && [ ! -d "$tools/bin" ]; then
-    echo "Installing Helm, Tilt, k9s and Traefik in .venv, from conda-forge, and devcontainer, by npm"
-    micromamba create --yes --quiet --no-deps --prefix "$(realpath -m "$tools")" --channel conda-forge \
-        kubernetes-helm tilt k9s traefik >/dev/null && npm install --silent --global --prefix "$tools" @devcontainers/cli ||
-        echo "tests: could not install Helm, Tilt, k9s, Traefik and devcontainer, the tests that need them will skip"
-fi
+from_apt() {
+    packages=""
+    for pair in $required; do
+        command -v "${pair%%:*}" >/dev/null 2>&1 || packages="$packages ${pair#*:}"
+    done
+    [ -d /usr/lib/cni ] || packages="$packages containernetworking-plugins"
+    [ -e /usr/include/stdio.h ] || packages="$packages libc6-dev"
+    "$venv/bin/python" -c 'import ensurepip' 2>/dev/null || packages="$packages python3-venv"
+    # Newer versions of buildah need this network backend, which their package does not depend on.
+    [ -e /usr/lib/podman/netavark ] || packages="$packages netavark"
+    [ -n "$packages" ] || return 0
 
-packages=""
-for pair in $required; do
-    command -v "${pair%%:*}" >/dev/null 2>&1 || packages="$packages ${pair#*:}"
-done
-[ -d /usr/lib/cni ] || packages="$packages containernetworking-plugins"
-# Newer versions of buildah need this network backend, which their package does not depend on.
-[ -e /usr/lib/podman/netavark ] || packages="$packages netavark"
-[ -n "$packages" ] || exit 0
+    if ! command -v apt-get >/dev/null 2>&1 || [ "$(id -u)" != 0 ]; then
+        echo "tests: these programs are missing, the tests that need them will skip:$packages"
+        return 0
+    fi
+    # The packages include services, and none of them may start here.
+    guard=/usr/sbin/policy-rc.d
+    if [ ! -e $guard ]; then
+        trap 'rm -f $guard' EXIT
+        printf '#!/bin/sh\nexit 101\n' >$guard
+        chmod +x $guard
+    fi
+    echo "Installing the programs that the tests compare with, by apt:$packages"
+    export DEBIAN_FRONTEND=noninteractive
+    apt-get update -qq
+    # shellcheck disable=SC2086
+    apt-get install -y -qq --no-install-recommends $packages >/dev/null
+}
 
-if ! command -v apt-get >/dev/null 2>&1 || [ "$(id -u)" != 0 ]; then
-    echo "tests: these programs are missing, the tests that need them will skip:$packages"
-    exit 0
+# from_conda DIRECTORY PROGRAM:PACKAGE...: install the packages in that directory of .venv, unless it has the programs.
+from_conda() {
+    prefix=$venv/$1 packages="" action=create
+    shift
+    for pair in "$@"; do
+        [ -e "$prefix/bin/${pair%%:*}" ] || packages="$packages ${pair#*:}"
+    done
+    [ -n "$packages" ] || return 0
+    [ ! -d "$prefix/conda-meta" ] || action=install
+    echo "Installing in .venv, from conda-forge:$packages"
+    # shellcheck disable=SC2086
+    micromamba $action --yes --quiet --no-deps --prefix "$prefix" --channel conda-forge $packages >/dev/null ||
+        echo "tests: micromamba is missing or has failed, so the tests that need these programs will skip"
+}
+
+from_npm() {
+    echo "Installing in .venv: npm install $*"
+    npm install --silent --no-audit --no-fund "$@" >/dev/null ||
+        echo "tests: npm is missing or has failed, so the tests that need these packages will skip"
+}
+
+from_apt
+# Node.js checks the .proto files: see docs/guides/grpc.md.
+[ -d "$venv/node/node_modules/@grpc/proto-loader" ] || from_npm --prefix "$venv/node" @grpc/grpc-js @grpc/proto-loader
+# Debian 12 has none of these.
+from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose
+from_conda tools helm:kubernetes-helm kube-apiserver:kubernetes-server
+command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
+if [ $# != 0 ]; then # only the long tests run these
+    from_conda tools tilt:tilt k9s:k9s traefik:traefik
+    [ -e "$venv/tools/bin/devcontainer" ] || from_npm --global --prefix "$venv/tools" @devcontainers/cli
 fi
-# The packages include services, and none of them may start here.
-guard=/usr/sbin/policy-rc.d
-if [ ! -e $guard ]; then
-    trap 'rm -f $guard' EXIT
-    printf '#!/bin/sh\nexit 101\n' >$guard
-    chmod +x $guard
-fi
-echo "Installing the programs that the tests compare with, by apt:$packages"
-export DEBIAN_FRONTEND=noninteractive
-apt-get update -qq
-# shellcheck disable=SC2086
-apt-get install -y -qq --no-install-recommends $packages >/dev/null

@@ -1,12 +1,20 @@
-"""``python -m tests.run quick|rest``: run a part of the tests, and end with one line on what was skipped."""
+"""``python -m tests.run quick|rest``: run a part of the tests, and report what was skipped and how to run it.
 
+If the variable ``CI`` is set, a skip that ``support/skips.py`` does not declare fails the run.
+"""
+
+import os
 import subprocess
 import sys
 import tempfile
-from collections import Counter
-from collections.abc import Iterable
+from collections import defaultdict
+from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree
+
+sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
+
+from support import skips
 
 # Four workers on two CPUs, since the tests often wait. Tests of whole clusters run last, one file per worker.
 PHASES = (
@@ -18,31 +26,55 @@ INTERRUPTED = 2
 OTHERS = {"quick": "make test-rest and make test-long", "rest": "make test and make test-long"}
 
 
+@dataclass
+class Results:
+    """The outcomes of the tests in all phases."""
+
+    passed: int = 0
+    failed: int = 0
+    skipped: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+    """The names of the skipped tests, by reason."""
+
+    def add(self, report: Path) -> None:
+        """Count the results in a JUnit file."""
+        for case in ElementTree.parse(report).iter("testcase"):
+            if case.find("failure") is not None or case.find("error") is not None:
+                self.failed += 1
+            elif (skip := case.find("skipped")) is not None:
+                self.skipped[skip.get("message", "")].append(f"{case.get('classname')}.{case.get('name')}".lstrip("."))
+            else:
+                self.passed += 1
+
+
 def main(part: str, *flags: str) -> int:
     """Run both phases, unless the first is interrupted. ``flags`` are for pytest."""
-    with tempfile.TemporaryDirectory() as directory:
-        reports, codes = [Path(directory, f"{number}.xml") for number in range(len(PHASES))], []
-        for phase, report in zip(PHASES, reports, strict=True):
+    results, codes = Results(), []
+    for phase in PHASES:
+        with tempfile.TemporaryDirectory() as directory:
+            report = Path(directory, "report.xml")
             command = [sys.executable, "-m", "pytest", "-n4", "-rfE", f"--part={part}", f"--junitxml={report}"]
             codes.append(subprocess.call([*command, *flags, *phase]))
             if codes[-1] == INTERRUPTED:
                 return INTERRUPTED
-        print(f"{summary(path for path in reports if path.exists())} {OTHERS[part]} run the other tests.")
+            if report.exists():
+                results.add(report)
+    print(f"\n{OTHERS[part]} run the other tests.")
+    codes.append(summarize(results, is_ci=os.environ.get("CI", "") not in ("", "false", "0")))
     return int(any(codes))
 
 
-def summary(reports: Iterable[Path]) -> str:
-    """Count the results in JUnit files, and the reasons for skipping."""
-    passed, failed, reasons = 0, 0, Counter[str]()
-    for case in (case for report in reports for case in ElementTree.parse(report).iter("testcase")):
-        if case.find("failure") is not None or case.find("error") is not None:
-            failed += 1
-        elif (skipped := case.find("skipped")) is not None:
-            reasons[skipped.get("message", "").partition(": ")[0]] += 1
+def summarize(results: Results, is_ci: bool) -> int:
+    """Print the reasons for skipping and the totals. Return the number of tests that count as failed."""
+    failed, skipped = results.failed, 0
+    for reason, names in sorted(results.skipped.items()):
+        if is_ci and not skips.is_declared(reason):
+            failed += len(names)
+            print(f"FAILED, because tests/support/skips.py does not declare the skip {reason!r}:", *names, sep="\n  ")
         else:
-            passed += 1
-    why = "; ".join(f"{count}: {reason}" for reason, count in reasons.most_common())
-    return f"{passed} passed, {failed} failed, {reasons.total()} skipped{f' ({why})' if why else ''}."
+            skipped += len(names)
+            print(f"Skipped {len(names)} ({reason}): {skips.remedy(reason)}.")
+    print(f"{results.passed} passed, {failed} failed, {skipped} skipped")
+    return failed
 
 
 if __name__ == "__main__":

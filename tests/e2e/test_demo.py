@@ -26,7 +26,7 @@ def state_dir() -> Iterator[Path]:
     shutil.rmtree(directory, ignore_errors=True)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.root
 def test_the_demo_succeeds_and_leaves_nothing(state_dir: Path) -> None:
     result = subprocess.run(
         [sys.executable, "-m", "ctl", "--state-dir", str(state_dir), "demo"],

@@ -251,7 +251,7 @@ async def test_the_objects_of_a_chart_wait_for_its_hook(project):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("helm"), reason="needs helm")
+@pytest.mark.needs("helm")
 def test_the_fixture_applies_a_packaged_chart_with_its_own_kind(cluster, tmp_path):
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]

@@ -93,7 +93,7 @@ def shell_in(directory: Directory) -> Shell:
 
 def test_user_1000_writes_to_a_bind_mount(project: Directory) -> None:
     if project.host.is_root:
-        pytest.skip("the guide is for clusters without root")
+        pytest.skip("does not apply: the guide is for clusters without root")
     save_files(project, "bind-mounts.md")
     project.sh("ctl image tag compose-tools python:host && mkdir data")
     assert "Permission denied" in project.sh("ctl compose run --rm app", check=False)

@@ -1,6 +1,5 @@
 """The commands that free space work on a disk that has no byte or no inode left, with and without root."""
 
-import os
 import subprocess
 import sys
 
@@ -20,7 +19,7 @@ except OSError as err:
     sys.exit(err.errno != 28)
 """
 
-pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize(("lacking", "is_root"), [("bytes", True), ("inodes", False)])

@@ -16,7 +16,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("newuidmap"), reason="needs root and newuidmap"),
+    pytest.mark.needs("newuidmap"),
 ]
 
 

@@ -1,7 +1,6 @@
 """A rootless cluster with neither pasta nor slirp4netns, as seen by its user and by external hosts."""
 
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -19,7 +18,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.xdist_group("rootless network"),
     pytest.mark.timeout(300),
-    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("curl"), reason="needs root and curl"),
+    pytest.mark.needs("curl"),
 ]
 
 CURL = ["curl", "-s", "--fail", "--retry", "90", "--retry-all-errors", "--retry-delay", "1", "--max-time", "10"]

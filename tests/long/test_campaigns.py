@@ -3,7 +3,6 @@
 Each case is a command that can also be run by hand, with other sizes and seeds.
 """
 
-import os
 import shlex
 import subprocess
 import sys
@@ -43,7 +42,6 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
     pytest.mark.timeout(4 * 3600),
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
 ]
 
 

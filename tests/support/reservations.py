@@ -3,10 +3,17 @@
 The kernel holds the reservations, so they apply across workers and runs, and are released when the process exits.
 """
 
+import atexit
 import socket
 from collections import deque
 
-_ports: "deque[socket.socket]" = deque(maxlen=200)
+_ports: "deque[socket.socket]" = deque()
+
+
+@atexit.register
+def _release_ports(keep: int = 0) -> None:
+    while len(_ports) > keep:
+        _ports.popleft().close()
 
 
 def free_port() -> int:
@@ -17,6 +24,7 @@ def free_port() -> int:
     is killed and restarted. The reservation is released after two hundred later ones.
     """
     _ports.append(sock := reserve_port())
+    _release_ports(keep=200)
     return int(sock.getsockname()[1])
 
 

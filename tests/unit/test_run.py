@@ -1,30 +1,100 @@
-"""The parts of ``make test`` and ``make test-rest``, and their last line."""
+"""The harness of the tests: which part runs a test, what becomes of a skip, and what an unclosed resource does."""
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-from run import summary
-from support import parts
+import pytest
+from run import Results, summarize
+from support.programs import system_program
 
 TESTS = Path(__file__).parents[1]
-SAMPLE = """
+OUTCOMES = """
 import pytest
 def test_passes(): pass
 def test_fails(): assert False
 def test_errs(unknown_fixture): pass
-def test_lacks_etcd(): pytest.skip("needs etcd: install it")
+@pytest.mark.needs("sh", "no-such-program", "/no/such/file")
+def test_lacks_programs(): pass
 @pytest.mark.parametrize("number", [1, 2])
-def test_lacks_root(number): pytest.skip("needs root")
+def test_lacks_a_cpu(number): pytest.skip("needs x86-64")
+"""
+MARKED = """
+import pytest
+def test_plain(): pass
+@pytest.mark.quick
+def test_quick(): pass
+@pytest.mark.slow
+def test_slow(): pass
+@pytest.mark.quick
+@pytest.mark.needs("sh")
+def test_needs(): pass
+"""
+UNCLOSED = """
+import socket
+def test_file(): open("/dev/null")
+def test_socket_in_a_cycle():
+    cycle = [socket.socket()]
+    cycle.append(cycle)
+def test_closed(): socket.socket().close()
 """
 
 
-def test_the_parts_name_files_that_exist():
-    assert [name for name in (*parts.QUICK, *parts.SLOW_UNIT) if not (TESTS / name).is_file()] == []
+@pytest.fixture
+def run_pytest(tmp_path):
+    """Run pytest on the given files, with the project's configuration, and return the lines of its output."""
+    tests = tmp_path / "tests"
+    for directory in ("unit", "e2e"):
+        (tests / directory).mkdir(parents=True)
+    shutil.copy(TESTS.parent / "pyproject.toml", tmp_path)
+    shutil.copy(TESTS / "conftest.py", tests)
+    (tests / "support").symlink_to(TESTS / "support")
+
+    def run(files, *flags):
+        for name, text in files.items():
+            (tests / name).write_text(text)
+        command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-q", *flags, "tests"]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout.splitlines()
+
+    return run
 
 
-def test_the_summary_counts_the_results_and_the_reasons(tmp_path):
-    (tmp_path / "test_sample.py").write_text(SAMPLE)
-    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "--junitxml=report.xml"]
-    subprocess.run(command, cwd=tmp_path, capture_output=True)
-    assert summary([tmp_path / "report.xml"]) == "1 passed, 2 failed, 3 skipped (2: needs root; 1: needs etcd)."
+def test_markers_put_each_test_in_exactly_one_part(run_pytest):
+    def collect(*flags):
+        files = {"unit/test_a.py": MARKED, "e2e/test_b.py": MARKED, "e2e/test_c.py": "def test_plain(): pass"}
+        return {line.rpartition("/")[2] for line in run_pytest(files, "--collect-only", *flags) if "::" in line}
+
+    quick, rest = collect("--part=quick"), collect("--part=rest")
+    assert quick == {"test_a.py::test_plain", "test_a.py::test_quick", "test_b.py::test_quick"}
+    assert len(rest) == 6 and not quick & rest
+
+
+def test_a_skip_is_explained_to_users_and_fails_ci_unless_it_is_declared(run_pytest, tmp_path, capsys):
+    run_pytest({"unit/test_a.py": OUTCOMES}, "--junitxml=report.xml")
+    results = Results()
+    results.add(tmp_path / "report.xml")
+
+    assert summarize(results, is_ci=False) == 2
+    cpu, programs, totals = capsys.readouterr().out.splitlines()
+    assert cpu == "Skipped 2 (needs x86-64): run them on such a host."
+    assert programs.startswith("Skipped 1 (not installed: no-such-program, /no/such/file): as root, make judges")
+    assert totals == "1 passed, 2 failed, 3 skipped"
+
+    assert summarize(results, is_ci=True) == 3
+    assert capsys.readouterr().out.endswith("test_a.test_lacks_programs\n1 passed, 3 failed, 2 skipped\n")
+
+
+def test_an_unclosed_resource_fails_the_test_that_opened_it(run_pytest):
+    lines = run_pytest({"unit/test_a.py": UNCLOSED})
+    failed = {line.split()[1].partition("::")[2] for line in lines if line.startswith(("FAILED", "ERROR"))}
+    assert failed == {"test_file", "test_socket_in_a_cycle"}
+
+
+def test_a_program_of_the_virtual_environment_does_not_count_as_the_systems(monkeypatch, tmp_path):
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/etcd").touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
+    assert system_program("etcd") == str(tmp_path / "bin/etcd")
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    assert system_program("etcd") is None

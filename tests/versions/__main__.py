@@ -44,7 +44,7 @@ class Failed(Exception):
 
 
 def main() -> int:
-    """Return exit status 1 if any combination fails. An unavailable Python is reported and skipped."""
+    """Return exit status 1 if any combination fails. An unavailable Python is skipped, except in CI."""
     parser = argparse.ArgumentParser(prog="python -m tests.versions", description=__doc__)
     parser.add_argument(
         "--quick",
@@ -76,7 +76,7 @@ def _passes(workdir: Path, version: str, constraints: Sequence[str], quick: bool
         summary = _try(workdir, find(version, workdir), constraints, quick)
     except Missing as err:
         print(f"{title}: skipped: {err}", flush=True)
-        return True
+        return not os.environ.get("CI")
     except Failed as err:
         print(f"{title}: FAILED\n{err}", flush=True)
         return False

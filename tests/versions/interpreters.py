@@ -50,8 +50,12 @@ def find(version: str, shared: Path) -> Interpreter:
         if candidate and _version(str(candidate)) == version:
             return Interpreter(version, str(candidate))
     root = debian_root(version, SUITE, f"pythons/{version}")
-    prefix = ("unshare", "--mount", "--propagation", "private", "sh", "-ec", ENTER, "sh", str(root), str(shared))
-    return Interpreter(version, f"/usr/bin/python{version}", prefix)
+    return Interpreter(version, f"/usr/bin/python{version}", command_in(root, shared))
+
+
+def command_in(root: Path, shared: Path) -> tuple[str, ...]:
+    """The words before a command that runs in ``root``, where the directory ``shared`` is also mounted."""
+    return ("unshare", "--mount", "--propagation", "private", "sh", "-ec", ENTER, "sh", str(root), str(shared))
 
 
 def _conda_python(version: str, prefix: Path) -> Path:
@@ -75,24 +79,29 @@ def _version(path: str) -> str:
 def debian_root(version: str, suite: str, name: str, *more: str) -> Path:
     """Return a Debian root with that Python and ``more`` packages, built once in ``.cache``. Raises Missing."""
     root = Path(__file__).parents[2] / ".cache" / name
-    if (root / "usr/bin" / f"python{version}").exists():
-        return root
+    if not (root / "usr/bin" / f"python{version}").exists():
+        bootstrap(root, suite, f"python{version}-venv", "iproute2", *more)
+        (root / "usr/bin/python3").unlink(missing_ok=True)
+        (root / "usr/bin/python3").symlink_to(f"python{version}")
+    return root
+
+
+def bootstrap(root: Path, suite: str, *more: str) -> None:
+    """Create a minimal Debian root with ``more`` packages. Raises Missing."""
     if os.geteuid() != 0 or not shutil.which("debootstrap"):
-        raise Missing(f"no python{version} on this machine, and no debootstrap with root's rights to fetch Debian's")
+        raise Missing(f"installing Debian {suite} needs root and debootstrap")
     fresh = root.with_suffix(".new")
     shutil.rmtree(fresh, ignore_errors=True)
     fresh.mkdir(parents=True)
-    packages = ",".join([f"python{version}-venv", "ca-certificates", "iproute2", *more])
+    packages = ",".join(["ca-certificates", *more])
     script = "/usr/share/debootstrap/scripts/sid"  # older debootstraps do not know the suite's name
     command = ["debootstrap", "--variant=minbase", f"--include={packages}", suite, str(fresh), _mirror(), script]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     if result.returncode:
         shutil.rmtree(fresh, ignore_errors=True)
-        raise Missing(f"no python{version} on this machine, and debootstrap failed: {result.stdout[-500:]}")
-    (fresh / "usr/bin/python3").unlink(missing_ok=True)
-    (fresh / "usr/bin/python3").symlink_to(f"python{version}")
+        raise Missing(f"debootstrap failed: {result.stdout[-500:]}")
     shutil.copy("/etc/ssl/certs/ca-certificates.crt", fresh / "etc/ssl/certs/ca-certificates.crt")
-    return fresh.rename(root)
+    fresh.rename(root)
 
 
 def _mirror() -> str:

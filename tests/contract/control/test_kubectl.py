@@ -6,10 +6,13 @@ import re
 import subprocess
 from collections.abc import Callable
 
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+
+pytestmark = pytest.mark.quick
 
 Kubectl = Callable[..., subprocess.CompletedProcess[str]]
 

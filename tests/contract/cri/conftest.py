@@ -10,6 +10,7 @@ import importlib.util
 import json
 import os
 import secrets
+import shlex
 import shutil
 import signal
 import subprocess
@@ -27,8 +28,10 @@ from support.leftovers import pooled_sandboxes
 from support.reservations import NetworkNumber
 from support.waiting import TIMEOUT_FACTOR, until
 
+from cri_runtime.network.node import remove_bridge
 from cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX
 from cri_runtime.shim.supervisor import SPARE
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
 from protos.knarr import images_pb2, images_pb2_grpc
@@ -45,7 +48,6 @@ PROGRAMS = (
         "true",
         "false",
         "env",
-        "ps",
         "mount",
         "umount",
         "hostname",
@@ -54,6 +56,14 @@ PROGRAMS = (
     ),
     *("stat", "touch", "readlink", "grep", "seq", "python3", "unshare", "mkdir"),
 )
+LIST_PROCESSES = r"""
+import os
+for pid in sorted({int(name) for name in os.listdir("/proc") if name.isdigit()} - {os.getpid()}):
+    try:
+        print(open(f"/proc/{pid}/cmdline", errors="replace").read().replace("\0", " ").strip() or "<defunct>")
+    except OSError:
+        pass
+"""
 DISTINCT_CODES = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNIMPLEMENTED}
 """The codes that CRI clients distinguish. For other failures, only cri_runtime must return a specific code."""
 
@@ -151,6 +161,10 @@ class Runtime:
             pass
 
     # --- helpers
+
+    def command_lines(self, container: str) -> str:
+        """The command line of each process that a container sees, except for the one that lists them."""
+        return self.sh(container, f"exec python3 -Sc {shlex.quote(LIST_PROCESSES)}")
 
     def sandbox_config(self, **fields: Any) -> cri.PodSandboxConfig:
         """A config with fresh metadata, logging below ``base``."""
@@ -343,8 +357,8 @@ class Runtime:
         self.cgroup.rmdir()
         for top in {cgroup2(), *Path("/sys/fs/cgroup").iterdir()}:
             _remove_cgroups(top / self.tag)
-        subprocess.run(["ip", "link", "delete", self.tag], check=False, capture_output=True)
-        subprocess.run(["nft", "delete", "table", "inet", f"knarr_{self.tag}"], check=False, capture_output=True)
+        with Netlink() as routes, Netlink(NETLINK_NETFILTER) as tables:
+            remove_bridge(self.tag, routes, tables)
         self.number.close()
         shutil.rmtree(self.base, ignore_errors=True)
 

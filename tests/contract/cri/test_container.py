@@ -10,7 +10,7 @@ from support.waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.quick, pytest.mark.root]
 
 LINE = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d{1,9})?(Z|[+-]\d\d:\d\d) (stdout|stderr) [FP] ")
 
@@ -190,20 +190,14 @@ def test_exec_sync_times_out_and_kills(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     call = lambda: runtime.exec(container, "sleep", "12345", timeout=1)  # noqa: E731
     runtime.assert_fails(grpc.StatusCode.DEADLINE_EXCEEDED, call)
-    until(lambda: "12345" not in processes(runtime, container), "end of the command")
+    until(lambda: "12345" not in runtime.command_lines(container), "end of the command")
 
 
 def test_exec_sync_that_times_out_kills_children_too(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     call = lambda: runtime.exec(container, "sh", "-c", "sleep 12345; true", timeout=1)  # noqa: E731
     runtime.assert_fails(grpc.StatusCode.DEADLINE_EXCEEDED, call)
-    until(lambda: "12345" not in processes(runtime, container), "the child to exit")
-
-
-def processes(runtime: Any, container: str) -> str:
-    """Return the command lines in a container, excluding the command that lists them."""
-    lines: str = runtime.sh(container, "ps ax -o args | grep -v grep | grep -v sh.-c || true")
-    return lines
+    until(lambda: "12345" not in runtime.command_lines(container), "the child to exit")
 
 
 def test_exec_sync_needs_a_running_container(runtime: Any, sandbox: Any) -> None:

@@ -10,7 +10,7 @@ from support.waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.quick, pytest.mark.root]
 
 
 def test_version_has_all_four_fields(runtime: Any) -> None:
@@ -188,7 +188,7 @@ def test_pid_namespaces(runtime: Any, mode: int, first: str | None) -> None:
 
     def look() -> str:
         """Wait for the process to run: containerd responds slightly earlier."""
-        text: str = runtime.sh(container, "cat /proc/1/cmdline; ps ax -o args")
+        text: str = runtime.sh(container, "cat /proc/1/cmdline") + runtime.command_lines(container)
         return text if all(command in text for command in expected) else ""
 
     seen = until(look, "both processes")
@@ -234,7 +234,7 @@ def test_target_pid_namespace(runtime: Any) -> None:
     )
     debugger = runtime.create(sandbox, debugger_config)
     runtime.start_container(debugger)
-    assert "sleep 1001" in runtime.sh(debugger, "ps ax -o args")
+    assert "sleep 1001" in runtime.command_lines(debugger)
 
 
 def test_shared_memory_is_shared_within_the_pod(runtime: Any, sandbox: Any) -> None:

@@ -15,7 +15,7 @@ from support.waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.quick, pytest.mark.root]
 
 DEFAULT_CAPABILITIES = 0xA80425FB
 
@@ -314,7 +314,7 @@ def test_a_container_that_stops_the_first_processes_of_others_blocks_no_other_po
 
 def test_a_pod_does_not_see_another(runtime: Any, sandbox: Any) -> None:
     attacker, other = runtime.run(sandbox), runtime.run(runtime.run_sandbox(), "sleep", "98765")
-    assert "98765" not in runtime.sh(attacker, "ps ax -o args | grep -v grep")
+    assert "98765" not in runtime.command_lines(attacker)
     assert other not in runtime.sh(attacker, "cat /proc/self/cgroup /proc/self/mountinfo | grep -v overlay || true")
 
 

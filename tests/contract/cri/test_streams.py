@@ -3,7 +3,6 @@
 import asyncio
 import json
 import re
-import shutil
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -17,7 +16,7 @@ from support.waiting import until
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.quick, pytest.mark.root]
 
 PROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
 """v4 has no word for the end of the input."""
@@ -95,7 +94,7 @@ def test_an_exec_is_terminated_with_the_daemon_that_ran_it(own_runtime: Any, end
     container = own_runtime.run(own_runtime.run_sandbox())
 
     def runs() -> bool:
-        return "sleep 1234" in own_runtime.sh(container, "ps ax -o args")
+        return "sleep 1234" in own_runtime.command_lines(container)
 
     async def script(_: Client) -> None:
         await asyncio.to_thread(until, runs, "the command")
@@ -334,11 +333,10 @@ http {
 """
 
 
+@pytest.mark.needs("nginx")
 def test_nginx_as_an_unprivileged_user_logs_to_its_streams(
     runtime: Any, sandbox: Any, push: Any, registry: str, programs_layer: Any, tmp_path: Path
 ) -> None:
-    if not shutil.which("nginx"):
-        pytest.skip("nginx is not installed (Debian package nginx-light)")
     push("test/nginx", programs_layer(("nginx", "sh")), {"User": "101:101", "Env": ["PATH=/bin"]})
     image = cri.ImageSpec(image=f"{registry}/test/nginx:v1")
     runtime_pb2_grpc.ImageServiceStub(runtime.channel).PullImage(cri.PullImageRequest(image=image))

@@ -1,7 +1,6 @@
 """``ctl doctor`` in environments where containers cannot start or a user lacks a prerequisite."""
 
 import json
-import os
 import shlex
 import subprocess
 import sys
@@ -10,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 from support.rootless_host import USER, Computer
 
-pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = pytest.mark.root
 
 AS_USER = f"setpriv --reuid={USER} --regid={USER} --clear-groups"
 PLAIN_CHROOT = """mount -t tmpfs new /run; mkdir /run/root

@@ -26,7 +26,7 @@ from ctl.local.host.port_forwarder.sockets import NetworkNamespace
 from knarr.linux.host_access import FORWARDED_HOST
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 
-pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = pytest.mark.root
 
 ENSURE = (
     "import sys, pathlib, ctl.local.host.port_forwarder.start as s; "

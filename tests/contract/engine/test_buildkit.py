@@ -122,7 +122,7 @@ def test_commands_get_the_secrets_that_the_client_has(buildx: Buildx, context_di
     assert " has hunter2\n" in buildx("build", "--no-cache", "--secret=id=key,src=../key", ".")
 
 
-@pytest.mark.skipif(not shutil.which("ssh-add"), reason="needs OpenSSH's client")
+@pytest.mark.needs("ssh-add")
 def test_commands_reach_the_clients_ssh_agent(buildx: Buildx, context_dir: Path, node: Any) -> None:
     key = context_dir.parent / "key"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)

@@ -384,7 +384,7 @@ def test_requested_addresses_are_assigned(client: Any) -> None:
 
 def test_an_ipv6_network_has_dns_and_outbound_access(client: Any, machine: Place, world: Place) -> None:
     if not Path("/proc/sys/net/ipv6").exists():
-        pytest.skip("needs a kernel with IPv6")
+        pytest.skip("needs IPv6")
     machine.sh(f"ip address add {MACHINE6}/64 dev eth0 nodad")
     world.sh(f"ip address add {WORLD6}/64 dev eth0 nodad; ip -6 route add default via {MACHINE6}")
     client.networks.create("six", enable_ipv6=True)

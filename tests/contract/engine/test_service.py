@@ -183,7 +183,7 @@ def test_tcp_serves_only_clients_with_a_certificate_of_the_engines_own_ca(node, 
     node.start()
 
 
-@pytest.mark.skipif(not shutil.which("systemd-socket-activate"), reason="needs systemd's programs")
+@pytest.mark.needs("systemd-socket-activate")
 def test_systemd_socket_activation_supports_half_closed_streams(node, tmp_path):
     for suffix, text in (units := dockers.units(Layout(node.state_dir))).items():
         (tmp_path / f"knarr-docker.{suffix}").write_text(text)

@@ -16,6 +16,8 @@ from support.waiting import until
 
 from control.envtest import flags
 
+pytestmark = pytest.mark.quick
+
 CTL = (sys.executable, "-m", "ctl")
 DEFAULT = "/api/v1/namespaces/default"
 POD = {"containers": [{"name": "a", "image": "a:1"}]}

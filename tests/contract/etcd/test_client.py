@@ -12,6 +12,8 @@ from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
 from raftstore.client import Client, compare_mod, errors, op_delete, op_put, op_range, prefix_end
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 async def client(any_server: Any) -> AsyncIterator[Client]:
@@ -143,6 +145,7 @@ async def test_the_next_endpoint_is_tried(any_server: Any) -> None:
             assert (await anext(responses)).created
 
 
+@pytest.mark.needs("etcd")
 async def test_etcd_does_not_close_an_idle_watch_for_too_many_pings(etcd_server: Any) -> None:
     async with Client([etcd_server.url] * 2) as client, aclosing(client.watch(b"quiet")) as responses:
         await anext(responses)

@@ -18,7 +18,7 @@ from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
 
 # Each test continues from the state that the previous one left, so a seed repeats its requests only in a fixed order.
-pytestmark = pytest.mark.xdist_group("etcd-differential")
+pytestmark = [pytest.mark.random_order(disabled=True), pytest.mark.quick, pytest.mark.xdist_group("etcd-differential")]
 
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"b\xff", b"c", b"\xff", b"\0"]
 RANGE_ENDS = [b"", b"", b"\0", b"b", b"c", b"\xff\xff", b"a"]
@@ -217,8 +217,9 @@ def collect_events(stubs: Stubs, create: pb.WatchCreateRequest, revision: int) -
 
 
 @pytest.fixture(scope="module")
-def pair(knarr_server: Any, etcd_server: Any) -> Any:
+def pair(both_servers: Any) -> Any:
     """Both servers' stubs; their stores get the same writes, so revisions stay equal."""
+    knarr_server, etcd_server = both_servers
     with (
         grpc.insecure_channel(knarr_server.address) as knarr_store,
         grpc.insecure_channel(etcd_server.address) as reference,

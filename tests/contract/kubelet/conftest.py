@@ -160,10 +160,6 @@ disabled_plugins = ["io.containerd.internal.v1.restart"]
 
 
 def _containerd(work: Path, pod_cidr: str) -> RuntimeProcess:
-    if not shutil.which("containerd") or not shutil.which("ctr"):
-        pytest.skip("containerd is not installed (Debian package containerd)")
-    if not Path("/usr/lib/cni/ptp").exists():
-        pytest.skip("the CNI plugins are not installed (Debian package containernetworking-plugins)")
     (work / "cni").mkdir()
     ipam = {"type": "host-local", "subnet": pod_cidr, "dataDir": str(work / "ipam")}
     network = {"cniVersion": "0.4.0", "name": "knarr-test", "plugins": [{"type": "ptp", "ipam": ipam}]}
@@ -221,7 +217,14 @@ def work() -> Iterator[Path]:
     shutil.rmtree(directory, ignore_errors=True)
 
 
-@pytest_asyncio.fixture(params=["containerd", "cri_runtime"], scope="module", loop_scope="module")
+@pytest_asyncio.fixture(
+    params=[
+        pytest.param("containerd", marks=pytest.mark.needs("containerd", "ctr", "/usr/lib/cni/ptp")),
+        "cri_runtime",
+    ],
+    scope="module",
+    loop_scope="module",
+)
 async def runtime(request: pytest.FixtureRequest, image_tar: Path, work: Path) -> AsyncIterator[RuntimeProcess]:
     """A running runtime that has ``IMAGE``."""
     number = NetworkNumber()

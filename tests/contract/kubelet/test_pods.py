@@ -17,7 +17,12 @@ from control.kubelet.cri.pleg import Listener
 from protos.k8s import core_v1_pb2 as core
 
 # One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
-pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
+pytestmark = [
+    pytest.mark.quick,
+    pytest.mark.root,
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.xdist_group("kubelet"),
+]
 
 
 async def test_pod_runs_with_address_logs_and_exec_and_leaves_nothing(plane: Any, manifest: Manifest) -> None:

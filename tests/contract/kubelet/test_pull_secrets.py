@@ -35,7 +35,7 @@ def private_image(tmp_path, image_tar):
 
 async def test_a_private_image_on_the_node_needs_a_pull_secret(plane, manifest, private_image):
     if plane.runtime.name == "containerd":
-        pytest.skip("the test's containerd does not trust a registry without TLS")
+        pytest.skip("does not apply: the test's containerd does not trust a registry without TLS")
     repository, digest = private_image
     for name, password in (("right", "pass:word"), ("wrong", "guess")):
         config = {"auths": {repository: {"username": "me", "password": password}}}

@@ -216,7 +216,7 @@ async def test_a_pod_gets_the_devices_that_it_claims(
 ) -> None:
     directory = plane.runtime.socket.parent
     if plane.runtime.name == "containerd":
-        pytest.skip("containerd 1.6 knows no devices by name")
+        pytest.skip("does not apply: containerd 1.6 knows no devices by name")
     driver = Gpus(plane.client, directory / "cdi", directory / "kubelet/plugins_registry/gpu.sock")
     await driver.start("test-node", "a", "b")
     request = {"name": "one", "exactly": {"deviceClassName": "gpu"}}
@@ -398,7 +398,7 @@ async def _unmounted(text: str) -> bool:
 
 async def test_an_image_is_a_volume(plane: Any, manifest: Manifest) -> None:
     if plane.runtime.name == "containerd":
-        pytest.skip("Debian's containerd does not mount images")
+        pytest.skip("does not apply: Debian's containerd does not mount images")
     image = manifest("x", []).spec.containers[0].image
     volumes = [{"name": "tools", "image": {"reference": image, "pullPolicy": "IfNotPresent"}}]
     mounts = [

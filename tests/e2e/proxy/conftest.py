@@ -122,7 +122,7 @@ class Namespace:
 def ns() -> Iterator[Namespace]:
     """A network namespace with lo up, and every address of 10.244.0.0/24 local, for pods."""
     if os.geteuid() != 0:
-        pytest.skip("needs root: it makes a network namespace")
+        pytest.skip("needs root")
     namespace = Namespace()
     yield namespace
     namespace.close()

@@ -1,7 +1,6 @@
 """Services behind third-party firewalls, accessed from a neighbor of the node."""
 
 import asyncio
-import shutil
 import socket
 from collections.abc import Iterator
 from typing import Any
@@ -13,7 +12,7 @@ from tests.support.firewalls import load, saved
 
 pytestmark = [
     pytest.mark.root,
-    pytest.mark.skipif(not (shutil.which("iptables-legacy") and shutil.which("nft")), reason="needs iptables and nft"),
+    pytest.mark.needs("iptables-legacy", "nft", "ip"),
 ]
 VIP, NODE, NEIGHBOR = "10.96.0.10", "192.168.77.1", "192.168.77.2"
 

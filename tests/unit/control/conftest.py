@@ -222,7 +222,7 @@ def _free_port() -> int:
 def address() -> Iterator[str]:
     """An address on the loopback interface outside 127.0.0.0/8, for servers that stand in for pods."""
     if os.geteuid():
-        pytest.skip("needs root: adds an address to the loopback interface")
+        pytest.skip("needs root")
     ip = f"198.51.{100 + os.getpid() // 250 % 100}.{1 + os.getpid() % 250}"
     subprocess.run(["ip", "address", "add", f"{ip}/32", "dev", "lo"], check=True)
     yield ip

@@ -21,7 +21,6 @@ from ctl.local.state.settings import Settings, write_settings
 
 pytestmark = [
     pytest.mark.root,
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root: changes routes"),
     pytest.mark.xdist_group("sweep"),  # each test would find the other's routes
 ]
 

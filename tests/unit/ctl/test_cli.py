@@ -313,7 +313,7 @@ def test_up_on_a_directory_that_cannot_be_written_leaves_nothing(ctl: Ctl) -> No
 
 
 @pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason="without root, this process would enter a cluster's namespaces")
+@pytest.mark.root  # without root, this process would enter a cluster's namespaces
 def test_up_on_a_taken_port_names_port_and_holder_and_leaves_nothing(ctl: Ctl, tmp_path: Path) -> None:
     with socket.socket() as taken:
         for offset in range(12_005, 22_000, 10):  # all ports below those that the kernel gives to clients

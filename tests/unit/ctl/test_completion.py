@@ -4,7 +4,6 @@ import json
 import os
 import pty
 import select
-import shutil
 import sys
 import time
 from pathlib import Path
@@ -99,11 +98,9 @@ def test_options_of_lazy_commands_do_not_shadow_global_options() -> None:
     assert cursor.place and cursor.given == {"namespace": ["web"]}
 
 
-@pytest.mark.parametrize("shell", SCRIPTS)
+@pytest.mark.parametrize("shell", [pytest.param(shell, marks=pytest.mark.needs(shell)) for shell in SCRIPTS])
 def test_a_real_shell_completes_commands_values_and_files(shell: str, tmp_path: Path) -> None:
     """Completes several words of one line. The shell then runs the line, which verifies each completion."""
-    if shutil.which(shell) is None:
-        pytest.skip(f"{shell} is not installed")
     (tmp_path / "kubeconfig.test").write_text(json.dumps(render_config("x:1", *[Path("f")] * 3, name="it-worked")))
     (tmp_path / "script").write_text(SCRIPTS[shell])
     plain = {"bash": ["--norc", "--noprofile"], "zsh": ["-f"], "fish": ["--no-config"]}[shell]

@@ -3,7 +3,6 @@
 import ctypes
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import Iterator
 from dataclasses import asdict
@@ -23,7 +22,7 @@ from tests.support.firewalls import load, saved
 
 pytestmark = [
     pytest.mark.root,
-    pytest.mark.skipif(not (shutil.which("iptables-legacy") and shutil.which("nft")), reason="needs iptables and nft"),
+    pytest.mark.needs("iptables-legacy", "nft", "ip"),
 ]
 SETTINGS = Settings("node", "127.0.0.1")
 
@@ -76,7 +75,7 @@ def test_up_and_status_end_with_a_warning(
 def test_the_leftovers_of_a_killed_proxy_are_removed(machine: None) -> None:
     load("ufw")
     before = saved()
-    ServiceFilter([SETTINGS.service_cidr]).__enter__()
+    ServiceFilter([SETTINGS.service_cidr]).__enter__()._socket.close()  # all that a kill cleans up
     for kind in ("pods", "outside", "policy"):
         name = table_of([SETTINGS.service_cidr], kind)
         subprocess.run(["nft", "add", "table", "inet", name], check=True)

@@ -13,6 +13,8 @@ from ctl.local.state.components import Component, Probe
 from ctl.local.state.layout import Layout
 from knarr.rpc.serving import new_server, running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def socket_path() -> Iterator[Path]:

@@ -108,7 +108,7 @@ async def test_localhost_is_served_on_both_loopback_addresses(capfd: pytest.Capt
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
-        pytest.skip("this host has no ::1")
+        pytest.skip("needs IPv6")
     port = free_port()
     serving = asyncio.create_task(_listen(Server(not_found), "web", "default", ["localhost"], port, 80, 80))
     output = ""

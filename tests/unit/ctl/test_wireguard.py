@@ -1,6 +1,5 @@
 """``ctl up --encrypt``: a kernel without WireGuard is detected, and the key is generated once."""
 
-import os
 import subprocess
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from ctl.local.state.settings import Settings
 from ctl.local.state.wireguard import PROBE, check_kernel, ensure_key
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: makes a network device")
+@pytest.mark.root
 def test_a_kernel_without_wireguard_is_refused_with_a_remedy() -> None:
     argv = ("unshare", "--net", "ip", "link", "add", PROBE, "type", "wireguard")
     if subprocess.run(argv, capture_output=True).returncode == 0:

@@ -12,7 +12,7 @@ from knarr.linux.layer_diff import changes, visible
 @pytest.mark.root
 def test_changes_of_a_layer(tmp_path: Path) -> None:
     if os.geteuid() != 0:
-        pytest.skip("needs root for device nodes")
+        pytest.skip("needs root")
     lower, upper = tmp_path / "lower", tmp_path / "upper"
     for path in ("etc/old", "etc/gone", "dir/hidden", "dir/again"):
         (lower / path).parent.mkdir(parents=True, exist_ok=True)

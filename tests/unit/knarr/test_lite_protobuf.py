@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 from knarr.rpc.lite_protobuf import load_protos
 from protos.knarr import images_pb2, images_plain_pb2
 
+pytestmark = pytest.mark.slow
+
 PLAIN = load_protos(images_plain_pb2)
 MESSAGES = images_pb2.DESCRIPTOR.message_types_by_name
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=200)

@@ -90,7 +90,6 @@ def test_removing_a_missing_tree_succeeds(tmp_path: Path) -> None:
 
 
 @pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 @pytest.mark.parametrize(("features", "apart"), [("^has_journal", True), ("has_journal", False)])
 def test_unrelated_trees_are_kept_apart_on_an_ext4_without_a_journal(
     tmp_path: Path, features: str, apart: bool
@@ -119,7 +118,7 @@ def test_a_top_directory_is_plain_on_a_file_system_without_the_hint() -> None:
         assert (Path(directory) / "top").is_dir()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: mounts")
+@pytest.mark.root
 def test_a_file_system_that_is_mounted_in_a_tree_is_not_removed(tmp_path: Path) -> None:
     source, top = tmp_path / "kept", tmp_path / "top"
     (source / "deep").mkdir(parents=True)

@@ -1,7 +1,6 @@
 """externalTrafficPolicy Local: pods see the client's address, and load balancers learn which hosts have pods."""
 
 import json
-import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -154,7 +153,7 @@ def hosts() -> Iterator[tuple[Host, Host, Host]]:
         yield client, host, pods
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: makes network namespaces")
+@pytest.mark.root
 def test_the_kernel_forwards_external_clients_to_pods_with_their_source_address(hosts: tuple[Host, Host, Host]) -> None:
     client, host, pods = hosts
     both = ["10.244.0.2", "10.244.0.3"]
@@ -184,7 +183,7 @@ def test_the_kernel_forwards_external_clients_to_pods_with_their_source_address(
     assert "knarr" not in host.run("nft", "list", "ruleset")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: makes network namespaces")
+@pytest.mark.root
 def test_pods_of_another_runtime_are_masqueraded_when_they_leave_the_cluster(
     hosts: tuple[Host, Host, Host],
 ) -> None:

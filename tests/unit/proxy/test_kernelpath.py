@@ -49,7 +49,7 @@ def test_logged_packets_decode_to_first_connections_and_unresponsive_pods() -> N
 def machine() -> Iterator[None]:
     """Run this thread in its own network namespace."""
     if os.geteuid() != 0:
-        pytest.skip("needs root: it makes a network namespace")
+        pytest.skip("needs root")
     original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     libc = ctypes.CDLL(None, use_errno=True)
     assert libc.unshare(0x40000000) == 0

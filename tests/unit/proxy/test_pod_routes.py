@@ -1,6 +1,5 @@
 """Routes between hosts: network namespaces on one link, and one behind a router."""
 
-import os
 import subprocess
 import sys
 from base64 import b64encode
@@ -26,7 +25,7 @@ from proxy.hosts.pod_routes import PodRoutes
 from proxy.hosts.wireguard import Key, Peer, peers_of
 from tests.support.forked import in_child
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root: makes network namespaces")
+pytestmark = pytest.mark.root
 
 CONNECT = """
 import socket, sys
@@ -116,7 +115,7 @@ def host(address: str, pod_cidr: str) -> Iterator[Host]:
         yield instance
     finally:
         process.kill()
-        process.wait()
+        process.communicate()
 
 
 def plug(switch: Host, member: Host, name: str, address: str, gateway: str = "") -> None:
@@ -209,7 +208,7 @@ def test_an_unreachable_host_does_not_prevent_routes_to_the_others(hosts: dict[s
 
 def test_all_traffic_between_hosts_is_encrypted(hosts: dict[str, Host], tmp_path: Path) -> None:
     if not has_wireguard():
-        pytest.skip("the kernel has no WireGuard: run this file with python -m tests.guest")
+        pytest.skip("the kernel has no WireGuard")
     a, b, c = all_hosts = tuple(hosts.values())
     for current in all_hosts:
         current.encrypt(tmp_path)

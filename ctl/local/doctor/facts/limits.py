@@ -34,7 +34,7 @@ class Limits(Program):
         for pid in self._pids:
             with suppress(OSError):
                 if pid.stat().st_uid == self.user:
-                    used += sum(os.readlink(link) == "anon_inode:inotify" for link in os.scandir(pid / "fd"))  # noqa: PTH115
+                    used += sum(link.readlink().name == "anon_inode:inotify" for link in (pid / "fd").iterdir())
         return used
 
     @cached_property

@@ -28,6 +28,8 @@ from protos.k8s import rbac_v1_pb2 as rbac
 from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview, TokenReviewStatus
 from protos.k8s.coordination_v1_pb2 import Lease
 
+pytestmark = pytest.mark.slow
+
 PODS = "/api/v1/namespaces/default/pods"
 
 

@@ -29,6 +29,8 @@ from protos.k8s.core_v1_pb2 import ConfigMap, Namespace, Service
 from protos.k8s.meta_v1_pb2 import ObjectMeta
 from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics
 
+pytestmark = pytest.mark.slow
+
 GROUP = "/apis/wardle.example.com/v1alpha1"
 METRICS_API = "/apis/metrics.k8s.io/v1beta1"
 NAME = "v1alpha1.wardle.example.com"

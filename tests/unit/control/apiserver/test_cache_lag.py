@@ -18,6 +18,8 @@ from protos.k8s import rbac_v1_pb2 as rbac
 from protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
+pytestmark = pytest.mark.slow
+
 LAG_S = 0.1
 
 

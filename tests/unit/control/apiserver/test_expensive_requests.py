@@ -20,6 +20,8 @@ from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
+pytestmark = pytest.mark.slow
+
 BLOCKED_S_MAX = 0.05
 REFERENCE_S = 0.007
 """The CPU time of the work in ``slowness`` on the kind of CPU for which ``BLOCKED_S_MAX`` holds."""
@@ -179,7 +181,6 @@ async def check_case(http: aiohttp.ClientSession, case: Case, stores: bool = Fal
     return blocked_s / min(slowness() for _ in range(3))
 
 
-@pytest.mark.filterwarnings("ignore:Sending a large body")
 @pytest.mark.usefixtures("frozen")
 async def test_no_request_holds_the_loop_for_long(http: aiohttp.ClientSession) -> None:
     for path, body in (

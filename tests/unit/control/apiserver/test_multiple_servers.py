@@ -25,6 +25,8 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 from raftstore.client import Client as Etcd
 
+pytestmark = pytest.mark.slow
+
 SERVICES, PODS, NODES = by_name("services"), by_name("pods"), by_name("nodes")
 ADDRESSES, EVENTS, RANGES = by_name("ipaddresses"), by_name("events"), by_name("servicecidrs")
 

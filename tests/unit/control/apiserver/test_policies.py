@@ -17,6 +17,8 @@ from control.api.validation import validate
 from control.client import Client, errors
 from protos.k8s.rbac_v1_pb2 import RoleBinding
 
+pytestmark = pytest.mark.slow
+
 HEAD = "admissionregistration.k8s.io/v1"
 RULE = {"operations": ["CREATE", "UPDATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"]}
 

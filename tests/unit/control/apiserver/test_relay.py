@@ -22,6 +22,8 @@ from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
 from protos.knarr import node_pb2, node_pb2_grpc
 from protos.knarr import stream_pb2 as stream
 
+pytestmark = pytest.mark.slow
+
 
 class Kubelet(node_pb2_grpc.NodeServicer):
     """A fake kubelet whose containers echo their input."""
@@ -339,7 +341,7 @@ async def test_a_refused_connection_does_not_block_other_ports(cluster: Client, 
 
 
 async def test_the_official_python_client_can_exec_and_port_forward(cluster: Client, free_port: int) -> None:
-    kubernetes = pytest.importorskip("kubernetes", reason="the package kubernetes is not installed")
+    import kubernetes
     from kubernetes.stream import portforward
     from kubernetes.stream import stream as streamed
 

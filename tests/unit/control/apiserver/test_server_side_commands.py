@@ -16,6 +16,8 @@ from ctl.client.config import render_config
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apps_v1_pb2 import Deployment
 
+pytestmark = pytest.mark.slow
+
 RUN = """
 import io, json, sys
 from contextlib import redirect_stderr, redirect_stdout

@@ -12,7 +12,7 @@ from control.apiserver import ui
 from tests.support import crash_loops
 
 NODE = shutil.which("node")
-pytestmark = pytest.mark.skipif(NODE is None, reason="Node.js is not installed")
+pytestmark = pytest.mark.needs("node")
 
 NOW = 1_800_000_000
 SCRIPT = """

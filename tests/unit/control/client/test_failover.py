@@ -22,6 +22,8 @@ from protos.k8s import core_v1_pb2 as core
 from protos.knarr import cluster_pb2 as pb
 from protos.knarr.stream_pb2 import LogChunk, LogRequest
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def store_kind() -> str:

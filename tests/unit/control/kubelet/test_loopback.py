@@ -1,7 +1,6 @@
 """Hooks for localhost use the node's host network, and are aborted when their caller is canceled."""
 
 import asyncio
-import os
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,7 +13,7 @@ from cri_runtime.linux.namespace import loopback_up
 from knarr.linux import netns
 from protos.k8s import core_v1_pb2 as core
 
-pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root: creates a network namespace")]
+pytestmark = pytest.mark.root
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
 from cri_runtime.build.mounts import MountSource
 
-pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = pytest.mark.root
 
 
 def test_written_files_are_stored_on_disk_but_secrets_are_not(tmp_path: Path) -> None:

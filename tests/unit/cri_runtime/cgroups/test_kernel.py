@@ -14,7 +14,7 @@ from cri_runtime.cgroups.detect import parse
 from cri_runtime.cgroups.v1 import V1
 from cri_runtime.cgroups.v2 import V2
 
-pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = pytest.mark.root
 
 
 @pytest.fixture

@@ -14,6 +14,8 @@ from cri_runtime.images.host.libraries import Libraries
 from cri_runtime.images.host.pack import from_host, plan_image
 from cri_runtime.images.storage.store import ImageStore
 
+pytestmark = pytest.mark.slow
+
 BARE = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 MODULES = "import asyncio, ctypes, http.server, json, sqlite3, ssl, socket, sys, threading; print(sys.version_info[:2])"
 
@@ -85,7 +87,7 @@ def test_a_scripts_interpreter_is_included(tmp_path: Path) -> None:
     assert nodes["/usr/local/bin/hello"] == Link(str(script))
 
 
-@pytest.mark.skipif(shutil.which("busybox") is None, reason="this host has no busybox")
+@pytest.mark.needs("busybox")
 def test_busybox_includes_all_its_applets() -> None:
     nodes = plan_image(["busybox", "ls"]).layout.nodes
     directory = Path(str(shutil.which("busybox"))).resolve().parent

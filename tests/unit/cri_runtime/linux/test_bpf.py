@@ -93,10 +93,9 @@ def test_unknown_calls_are_enosys_and_refused_ones_eperm(abi: str) -> None:
 
 
 @pytest.mark.parametrize(("abi", "header"), [("x86", "unistd_32.h"), ("x32", "unistd_x32.h")])
+@pytest.mark.needs("/usr/include/x86_64-linux-gnu/asm")
 def test_32_bit_numbers_are_those_of_the_kernels_headers(abi: str, header: str) -> None:
     path = Path("/usr/include/x86_64-linux-gnu/asm", header)
-    if not path.exists():
-        pytest.skip("needs the kernel's headers")
     rows = re.findall(r"__NR_(\w+) (?:\(__X32_SYSCALL_BIT \+ )?(\d+)", path.read_text())
     old = {name: int(number) for name, number in rows if not 424 <= int(number) < 512 and int(number) not in (335, 336)}
     assert len(old) > 300 and old.items() <= numbers_of(abi).items()

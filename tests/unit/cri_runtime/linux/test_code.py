@@ -13,6 +13,7 @@ from cri_runtime.shim import reaper
 
 @pytest.mark.parametrize("machine", calls.CODE)
 @pytest.mark.parametrize("module", [calls, reaper], ids=["calls", "reaper"])
+@pytest.mark.needs("as")
 def test_the_code_matches_the_assembler_output(module: object, machine: str, tmp_path: Path) -> None:
     tools = "" if machine == os.uname().machine else f"{machine}-linux-gnu-"
     if shutil.which(f"{tools}as") is None:

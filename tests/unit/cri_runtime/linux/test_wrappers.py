@@ -14,7 +14,6 @@ from tests.support.forked import in_child
 
 pytestmark = [
     pytest.mark.root,
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
 ]
 
 

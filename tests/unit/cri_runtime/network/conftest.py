@@ -64,7 +64,7 @@ class within:
 def node() -> Iterator[None]:
     """The test's own thread, and every thread it starts, in a fresh network namespace: nothing can be left behind."""
     if os.geteuid() != 0:
-        pytest.skip("needs root: makes network namespaces")
+        pytest.skip("needs root")
     original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     assert _libc.unshare(CLONE_NEWNET) == 0
     with Netlink() as kernel:

@@ -21,7 +21,7 @@ from cri_runtime.network.errors import AddressesExhausted, DeviceConflict, HostP
 from knarr.linux.netlink import Netlink
 from protos.cri import runtime_pb2 as cri
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.needs("ip", "nft"), pytest.mark.root]
 
 POD = PodIdentity("default", "kubia", "uid-1")
 Pod = Any

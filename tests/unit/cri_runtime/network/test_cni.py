@@ -18,7 +18,7 @@ POD = PodIdentity("default", "kubia", "uid-1")
 
 needs_plugins = [
     pytest.mark.root,
-    pytest.mark.skipif(not (PLUGINS / "bridge").exists(), reason="containernetworking-plugins is not installed"),
+    pytest.mark.needs(str(PLUGINS / "bridge"), "ip"),
 ]
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from cri_runtime.network import BridgeNetwork
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.needs("ip", "nft"), pytest.mark.root]
 
 DAEMON = """
 import asyncio, sys

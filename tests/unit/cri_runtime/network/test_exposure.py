@@ -21,7 +21,7 @@ from knarr.linux import locks
 from protos.cri.runtime_pb2 import PortMapping
 from tests.support.firewalls import load
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.needs("ip", "nft"), pytest.mark.root]
 
 POD = PodIdentity("default", "web", "uid-1")
 NODE, NEIGHBOR, FORGED = "192.168.77.1", "192.168.77.2", "10.250.9.9"

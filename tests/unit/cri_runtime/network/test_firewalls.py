@@ -21,7 +21,7 @@ from tests.support.firewalls import FIREWALLS, load, saved
 
 pytestmark = [
     pytest.mark.root,
-    pytest.mark.skipif(not (shutil.which("iptables-legacy") and shutil.which("nft")), reason="needs iptables and nft"),
+    pytest.mark.needs("iptables-legacy", "nft", "ip"),
 ]
 
 POD = PodIdentity("default", "kubia", "uid-1")

@@ -18,7 +18,7 @@ from cri_runtime.network.types import Subnet, UserNetwork
 from knarr.linux import forwarding, netns
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.needs("ip", "nft"), pytest.mark.root]
 
 BOTH = [True, True]
 NEITHER = [False, False]

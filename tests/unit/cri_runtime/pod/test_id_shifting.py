@@ -10,7 +10,6 @@ from cri_runtime.pod.id_shifting import copy_with_shifted_ids
 
 
 @pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_a_copy_has_shifted_owners_and_keeps_modes_links_and_whiteouts(tmp_path: Path) -> None:
     layer = tmp_path / "layer"
     (layer / "opaque").mkdir(parents=True)

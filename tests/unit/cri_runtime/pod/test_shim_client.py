@@ -1,7 +1,6 @@
 """Concurrent requests to a supervisor or the zygote."""
 
 import asyncio
-import os
 import socket
 from collections.abc import AsyncIterator
 
@@ -83,7 +82,6 @@ async def test_the_end_is_reported_once_if_a_write_notices_it_first() -> None:
 
 
 @pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_a_supervisor_that_gets_no_pod_exits_silently(capfd: pytest.CaptureFixture[str]) -> None:
     zygote = Zygote()
     zygote.start()

@@ -14,7 +14,7 @@ import pytest
 from cri_runtime.linux import bpf
 from tests.unit.cri_runtime.shim.specs import specification
 
-pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = pytest.mark.root
 
 CHOWN, KILL = 1 << 0, 1 << 5
 

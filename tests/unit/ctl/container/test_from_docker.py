@@ -1,7 +1,6 @@
 """docs/guides/from-docker.md gives the equivalent of every docker command, and names only ctl commands that exist."""
 
 import re
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -63,7 +62,7 @@ def test_every_command_is_documented(name: str) -> None:
     assert name in documented_names() or any(name in words.split() for words in documented_names())
 
 
-@pytest.mark.skipif(shutil.which("docker") is None, reason="docker's client is not installed")
+@pytest.mark.needs("docker")
 def test_the_lists_cover_the_installed_docker_client() -> None:
     known = {*DOCKER.split(), *GROUPS}
     assert commands_of() <= known | {"container"}

@@ -18,7 +18,7 @@ import pytest
 import yaml
 from support.waiting import until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 Ctl = Callable[..., Any]
 
 

@@ -1,7 +1,6 @@
 """The systemd unit that starts a cluster."""
 
 import os
-import shutil
 import stat
 import subprocess
 from pathlib import Path
@@ -28,11 +27,10 @@ def test_a_unit_is_named_after_its_cluster_as_systemd_escapes_paths() -> None:
 
 
 @pytest.mark.parametrize("state_dir", [str(DEFAULT_STATE_DIR), ODD], ids=["default", "odd"])
+@pytest.mark.needs("systemd-analyze")
 def test_systemd_accepts_the_unit(tmp_path: Path, state_dir: str) -> None:
-    if not shutil.which("systemd-analyze"):
-        pytest.skip("needs systemd-analyze")
     if os.geteuid() != 0 and not Path("/run/systemd").exists():
-        pytest.skip("needs root: systemd-analyze creates /run/systemd")
+        pytest.skip("needs root")
     layout = Layout(Path(state_dir))
     unit = tmp_path / "knarr-test.service"
     unit.write_text(systemd.unit_text(layout, supervisor(layout).argv, python_path="/a b"))

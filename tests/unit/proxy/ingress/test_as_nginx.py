@@ -79,6 +79,7 @@ def forward_to(backend: int) -> str:
     return f"proxy_http_version 1.1; proxy_pass http://127.0.0.1:{backend};"
 
 
+@pytest.mark.needs("nginx")
 async def test_requests() -> None:
     def outcome(response: bytes) -> Any:
         parsed = parse(response)
@@ -92,6 +93,7 @@ async def test_requests() -> None:
                 assert outcome(await talk(port, request)) == outcome(await talk(reference, request)), request
 
 
+@pytest.mark.needs("nginx")
 async def test_responses() -> None:
     def outcome(response: bytes) -> Any:
         parsed = parse(response)
@@ -109,6 +111,7 @@ async def test_responses() -> None:
                 assert status == expected[0] and (status >= 400 or body == expected[2]), response
 
 
+@pytest.mark.needs("nginx")
 async def test_rewrites_and_expressions() -> None:
     def outcome(response: bytes) -> Any:
         parsed = parse(response)

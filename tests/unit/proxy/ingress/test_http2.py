@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import shutil
 import socket
 from collections.abc import AsyncIterator
 from typing import Any
@@ -159,7 +158,7 @@ async def curl(*arguments: str, payload: bytes = b"") -> bytes:
     return (await program.communicate(payload))[0]
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
+@pytest.mark.needs("curl")
 async def test_every_http_version_is_proxied_to_every_other() -> None:
     async with web_server() as port, ingress(port) as at:
         url, version = f"http://127.0.0.1:{at}/a%20b?c", ["-w", "%{http_version} %{http_code}"]

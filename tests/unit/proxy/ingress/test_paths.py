@@ -60,7 +60,7 @@ class QuietFiles(http.server.SimpleHTTPRequestHandler):
             return self.send_error(400)
 
 
-@pytest.fixture(params=["nginx", "http.server"])
+@pytest.fixture(params=[pytest.param("nginx", marks=pytest.mark.needs("nginx")), "http.server"])
 def file_server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[int]:
     """A real backend with the files /static/a and /admin/a."""
     for name, text in (("static", "public"), ("admin", "private")):

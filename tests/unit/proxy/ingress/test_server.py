@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import shutil
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -212,7 +211,7 @@ async def test_each_host_has_its_certificate(server: tuple[int, SendPlan]) -> No
             await client.get(f"https://127.0.0.1:{tls}/", ssl=trusting(rest), server_hostname="c.test")
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
+@pytest.mark.needs("curl")
 async def test_clients_with_tls_choose_the_version(server: tuple[int, SendPlan]) -> None:
     _, send_plan = server
     tls = free_port()

@@ -26,6 +26,8 @@ from knarr.rpc.serving import open_channel
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import cluster_pb2
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 RBAC = "rbac.authorization.k8s.io"
 SUBJECTS = {

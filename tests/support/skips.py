@@ -1,0 +1,46 @@
+"""The declared reasons for skipping a test. In CI, a test that is skipped for any other reason fails the run. Pure.
+
+Declare only what a host cannot install, such as a feature of its kernel. A program belongs in ``tests/judges.sh``.
+"""
+
+GUEST = "make test-long K=guest-cgroup2 runs them in a virtual machine"
+OTHER_KERNEL = "run them on a kernel that has this feature"
+
+DECLARED = {
+    "this host has more than cgroup v2": GUEST,
+    "needs cgroup v2 as the only hierarchy": GUEST,
+    "this host has no freezer of version 1": "run them on a host with cgroup v1",
+    "this host's version 2 has the memory controller": "run them on a host with cgroup v1",
+    "this host's version 2 has no huge pages": GUEST,
+    "this host has reserved no huge pages": GUEST,
+    "this processor has no huge pages of 2 MiB": OTHER_KERNEL,
+    "the kernel finds no free memory for huge pages": "run them after a reboot",
+    "the kernel has no WireGuard": "python -m tests.guest runs them in a virtual machine",
+    "this kernel has no AppArmor": OTHER_KERNEL,
+    "this kernel does not run 32-bit programs": OTHER_KERNEL,
+    "needs IPv6": OTHER_KERNEL,
+    "needs x86-64": "run them on such a host",
+    "needs ext4 or XFS": "set TMPDIR to a directory on such a file system",
+    "needs dockerd": "make test-long K=guest-systemd runs them in a virtual machine",
+    "OCI_CONFORMANCE does not name a conformance suite": "see tests/contract/images/test_conformance.py",
+    "does not apply": "the other parameters of these tests cover it",
+}
+"""How to run the tests, by the start of the reason."""
+
+AVOIDABLE = {
+    "needs root": "run this command as root",
+    "this user may not create user namespaces": "ctl doctor explains how to allow them",
+    "needs the commit": "run them in a clone with the whole history",
+}
+"""The same for reasons that CI must not have."""
+
+
+def is_declared(reason: str) -> bool:
+    """Whether CI may skip a test for this reason."""
+    return reason.startswith(tuple(DECLARED))
+
+
+def remedy(reason: str) -> str:
+    """How to run the tests that were skipped for this reason."""
+    remedies = (text for start, text in (DECLARED | AVOIDABLE).items() if reason.startswith(start))
+    return next(remedies, "as root, make judges installs the programs that the tests need")
