@@ -11,11 +11,12 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets tests import ``support`` or ``chaos``
 
-from support import isolation, parts, programs
+from support import event_loops, isolation, parts, programs
 
 TESTS = Path(__file__).parent
 
 isolation.enter()
+event_loops.install()
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell's background job; the programs that tests interrupt
     signal.signal(signal.SIGINT, signal.default_int_handler)  # would inherit that

@@ -1,5 +1,6 @@
 """The harness of the tests: which part runs a test, what becomes of a skip, and what an unclosed resource does."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -32,12 +33,27 @@ def test_slow(): pass
 def test_needs(): pass
 """
 UNCLOSED = """
-import socket
+import asyncio, socket
+from support.waiting import until_async
 def test_file(): open("/dev/null")
 def test_socket_in_a_cycle():
     cycle = [socket.socket()]
     cycle.append(cycle)
 def test_closed(): socket.socket().close()
+
+async def connect(close):
+    server = await asyncio.get_running_loop().create_server(asyncio.Protocol, "127.0.0.1")
+    address = server.sockets[0].getsockname()
+    transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *address)
+    await until_async(lambda: len(asyncio.get_running_loop()._transports) == 2)
+    if close:
+        transport.write(bytes(50 << 20))
+        transport.close()
+        server.close()
+def test_connection(monkeypatch):
+    monkeypatch.setattr("support.event_loops.GRACE_S", 0)
+    asyncio.run(connect(close=False))
+def test_connection_that_is_closing(): asyncio.run(connect(close=True))
 """
 
 
@@ -45,7 +61,7 @@ def test_closed(): socket.socket().close()
 def run_pytest(tmp_path):
     """Run pytest on the given files, with the project's configuration, and return the lines of its output."""
     tests = tmp_path / "tests"
-    for directory in ("unit", "e2e"):
+    for directory in ("unit", "e2e/build"):
         (tests / directory).mkdir(parents=True)
     shutil.copy(TESTS.parent / "pyproject.toml", tmp_path)
     shutil.copy(TESTS / "conftest.py", tests)
@@ -55,14 +71,17 @@ def run_pytest(tmp_path):
         for name, text in files.items():
             (tests / name).write_text(text)
         command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-q", *flags, "tests"]
-        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout.splitlines()
+        environment = os.environ | {"PYTEST_ADDOPTS": ""}
+        return subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True
+        ).stdout.splitlines()
 
     return run
 
 
 def test_markers_put_each_test_in_exactly_one_part(run_pytest):
     def collect(*flags):
-        files = {"unit/test_a.py": MARKED, "e2e/test_b.py": MARKED, "e2e/test_c.py": "def test_plain(): pass"}
+        files = {"unit/test_a.py": MARKED, "e2e/test_b.py": MARKED, "e2e/build/test_c.py": "def test_plain(): pass"}
         return {line.rpartition("/")[2] for line in run_pytest(files, "--collect-only", *flags) if "::" in line}
 
     quick, rest = collect("--part=quick"), collect("--part=rest")
@@ -88,7 +107,7 @@ def test_a_skip_is_explained_to_users_and_fails_ci_unless_it_is_declared(run_pyt
 def test_an_unclosed_resource_fails_the_test_that_opened_it(run_pytest):
     lines = run_pytest({"unit/test_a.py": UNCLOSED})
     failed = {line.split()[1].partition("::")[2] for line in lines if line.startswith(("FAILED", "ERROR"))}
-    assert failed == {"test_file", "test_socket_in_a_cycle"}
+    assert failed == {"test_file", "test_socket_in_a_cycle", "test_connection"}
 
 
 def test_a_program_of_the_virtual_environment_does_not_count_as_the_systems(monkeypatch, tmp_path):

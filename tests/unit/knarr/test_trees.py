@@ -91,6 +91,7 @@ def test_removing_a_missing_tree_succeeds(tmp_path: Path) -> None:
 
 @pytest.mark.root
 @pytest.mark.parametrize(("features", "apart"), [("^has_journal", True), ("has_journal", False)])
+@pytest.mark.needs("mkfs.ext4", "lsattr")
 def test_unrelated_trees_are_kept_apart_on_an_ext4_without_a_journal(
     tmp_path: Path, features: str, apart: bool
 ) -> None:

@@ -154,6 +154,7 @@ def hosts() -> Iterator[tuple[Host, Host, Host]]:
 
 
 @pytest.mark.root
+@pytest.mark.needs("ip")
 def test_the_kernel_forwards_external_clients_to_pods_with_their_source_address(hosts: tuple[Host, Host, Host]) -> None:
     client, host, pods = hosts
     both = ["10.244.0.2", "10.244.0.3"]
@@ -184,6 +185,7 @@ def test_the_kernel_forwards_external_clients_to_pods_with_their_source_address(
 
 
 @pytest.mark.root
+@pytest.mark.needs("ip")
 def test_pods_of_another_runtime_are_masqueraded_when_they_leave_the_cluster(
     hosts: tuple[Host, Host, Host],
 ) -> None:

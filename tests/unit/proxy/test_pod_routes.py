@@ -25,7 +25,7 @@ from proxy.hosts.pod_routes import PodRoutes
 from proxy.hosts.wireguard import Key, Peer, peers_of
 from tests.support.forked import in_child
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.needs("ip"), pytest.mark.root]
 
 CONNECT = """
 import socket, sys

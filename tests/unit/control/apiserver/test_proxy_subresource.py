@@ -77,6 +77,7 @@ async def pod(http: aiohttp.ClientSession, backend: int, address: str) -> str:
     return f"{DEFAULT_NAMESPACE}/pods/a"
 
 
+@pytest.mark.needs("ip")
 async def test_a_request_reaches_the_pod_as_it_was_sent(http: aiohttp.ClientSession, pod: str, backend: int) -> None:
     for name in ("a", f"a:{backend}", "a:web", "http:a:"):
         path = f"{DEFAULT_NAMESPACE}/pods/{name}/proxy"
@@ -92,6 +93,7 @@ async def test_a_request_reaches_the_pod_as_it_was_sent(http: aiohttp.ClientSess
         assert response.status == 418
 
 
+@pytest.mark.needs("ip")
 async def test_links_and_redirects_are_rewritten_to_the_proxy_path(http: aiohttp.ClientSession, pod: str) -> None:
     async with http.get(f"{pod}/proxy/page") as response:
         text = await response.text()
@@ -102,6 +104,7 @@ async def test_links_and_redirects_are_rewritten_to_the_proxy_path(http: aiohttp
         assert (response.status, response.headers["Location"]) == (301, f"{pod}/proxy/?a=1")
 
 
+@pytest.mark.needs("ip")
 async def test_a_websocket_reaches_the_pod(http: aiohttp.ClientSession, pod: str) -> None:
     async with http.ws_connect(f"{pod}/proxy/socket", protocols=["chat"]) as socket:
         assert socket.protocol == "chat"
@@ -109,6 +112,7 @@ async def test_a_websocket_reaches_the_pod(http: aiohttp.ClientSession, pod: str
         assert await socket.receive_str() == "heard me"
 
 
+@pytest.mark.needs("ip")
 async def test_a_service_is_reached_through_a_ready_endpoint(
     http: aiohttp.ClientSession, backend: int, address: str
 ) -> None:
@@ -130,6 +134,7 @@ async def test_a_service_is_reached_through_a_ready_endpoint(
         assert response.status == 503 and "no service port 99" in await response.text()
 
 
+@pytest.mark.needs("ip")
 async def test_requests_that_cannot_be_proxied_report_the_reason(
     http: aiohttp.ClientSession, pod: str, address: str
 ) -> None:

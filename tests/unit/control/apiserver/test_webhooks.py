@@ -196,6 +196,7 @@ async def test_selectors_and_match_conditions_filter_requests(client: Client, ho
     await client.create(elsewhere)
 
 
+@pytest.mark.needs("ip")
 async def test_a_webhook_behind_a_service(client: Client, hook: Hook, address: str) -> None:
     await hook.listen(address)
     service = {"name": "hook", "namespace": "default", "path": "/deny"}

@@ -155,6 +155,7 @@ async def test_a_declared_port_of_a_host_network_pod_is_not_a_node_port(start: A
     assert source_seen(host, (NODE, 32400), MACHINE, (BRIDGE, 32400)) == NODE
 
 
+@pytest.mark.needs("ip")
 async def test_the_host_network_survives_restarts_and_damage_and_is_removed_by_a_teardown(
     start: Any, host: Namespace, make_pod: Any, devices: Any
 ) -> None:

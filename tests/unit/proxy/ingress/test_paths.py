@@ -119,6 +119,7 @@ def test_a_normalized_path_is_its_own_normal_form() -> None:
                 assert not {".", ".."} & set(reading.split("/")), target
 
 
+@pytest.mark.needs("nginx")
 async def test_routes_match_the_path_that_nginx_matches() -> None:
     targets = [target.partition(b"?")[0] for target in spellings(3, 600)]
     targets += b"/ /a/ /a/. /a/b/.. /.a /a../.b /%7e%41 /%c3%a4%ff /a%20b /a|b{} /a%3bb /a%2F%2Fb /\xc3\xa4".split()
