@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
     T = TypeVar("T")
 
-KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
-"""The value ``no`` implies ``--no-kubeconfig`` for every ``ctl up``. For programs that start their own clusters."""
 DEFAULT_CONTEXT = {"cluster": "knarr", "user": "kubernetes-admin", "namespace": "default"}
 """The context that ``ctl up`` writes to both configs in the state directory."""
 
@@ -82,17 +80,11 @@ class GlobalFlags:
         return result
 
     def heeds_kubeconfig_variable(self) -> bool:
-        """Whether $KUBECONFIG is set and matters: no flag selects the cluster, nor does a program that owns one."""
-        from knarr.user_files import is_pipe
-
-        files, state_dir = os.environ.get("KUBECONFIG"), vars(self).get("state_dir")
-        if not files or vars(self).get("config"):
+        """Whether $KUBECONFIG is set, and no flag selects the cluster."""
+        if not os.environ.get("KUBECONFIG") or vars(self).get("config"):
             return False
-        if state_dir is None:
-            return True
-        if os.fspath(state_dir) != os.environ.get("KNARR_STATE_DIR"):
-            return False
-        return os.environ.get(KUBECONFIG_VARIABLE) != "no" or any(map(is_pipe, files.split(":")))
+        state_dir = vars(self).get("state_dir")
+        return state_dir is None or os.fspath(state_dir) == os.environ.get("KNARR_STATE_DIR")
 
     @property
     def layout(self) -> Layout:

@@ -154,6 +154,7 @@ def test_a_command_keeps_its_target_when_the_config_changes(state):
 )
 def test_an_overridden_variable_causes_one_warning(state, monkeypatch, capsys, file, has_state_dir, warnings):
     monkeypatch.setenv("KUBECONFIG", file)
+    monkeypatch.setenv("KNARR_KUBECONFIG", "no")  # as in a test cluster
     monkeypatch.setenv("KNARR_STATE_DIR", str(state))
     flags = {"state_dir": state} if has_state_dir else {}
     assert namespace(**flags) == "default" and access_of(Context(**flags)) is None
