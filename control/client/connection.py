@@ -24,7 +24,7 @@ class Connection:
         self._channels: dict[str, Any] = {}
         self._stubs: list[Callable[[], Any]] = []
         self._failover = Failover(self._stubs, asyncio.sleep, self._reload_servers)
-        for address in addresses:
+        for address in dict.fromkeys(addresses):
             self._add(address, len(addresses) > 1)
         self._reload_servers()
 

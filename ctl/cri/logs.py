@@ -57,12 +57,13 @@ async def logs(
         reader = LogReader(path)
     except FileNotFoundError:
         raise CtlError(f"{path} does not exist: the container has not started, or its log was removed") from None
-    reader.seek_tail(tail)
-    print_lines(formatter, reader.lines())
-    while follow and not formatter.is_done and await _is_running(cri, container_id):
+    with reader:
+        reader.seek_tail(tail)
         print_lines(formatter, reader.lines())
-        await asyncio.sleep(FOLLOW_S)
-    print_lines(formatter, reader.lines())
+        while follow and not formatter.is_done and await _is_running(cri, container_id):
+            print_lines(formatter, reader.lines())
+            await asyncio.sleep(FOLLOW_S)
+        print_lines(formatter, reader.lines())
 
 
 async def _reopen(cri: Cri, container_id: str) -> None:

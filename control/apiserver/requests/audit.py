@@ -9,6 +9,7 @@ import logging
 import os
 import time
 import uuid
+import weakref
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -260,10 +261,11 @@ class _PrivateFileHandler(RotatingFileHandler):
 
 
 def log_file(path: Path, bytes_max: int, files: int) -> Callable[[str], None]:
-    """A function that appends lines to a file and rotates it. Raises OSError."""
+    """A function that appends lines to a file and rotates it. The file is closed with it. Raises OSError."""
     handler = _PrivateFileHandler(path, maxBytes=bytes_max, backupCount=files)
 
     def write(line: str) -> None:
         handler.emit(logging.makeLogRecord({"msg": line}))
 
+    weakref.finalize(write, handler.close)
     return write

@@ -38,9 +38,11 @@ class Stubs:
 class Requests:
     """Generates random requests around a store's current revision."""
 
-    def __init__(self, seed: int, revision: int) -> None:
+    def __init__(self, seed: int, reference: Stubs) -> None:
         self.random = random.Random(seed)
-        self.revision = revision
+        self.revision = current_revision(reference)
+        # etcd leaves the order of equal items to Go's sort, which shuffled even short lists when 3.5.1 was built.
+        self.has_stable_sort = reference.maintenance.Status(pb.StatusRequest()).version != "3.5.1"
 
     def next(self) -> tuple[str, Any]:
         """The name of an rpc and a request for it."""
@@ -71,6 +73,8 @@ class Requests:
             return dice.randint(1, self.revision + 1) if dice.random() < 0.1 else 0
 
         order, target = dice.choice([0, 0, 0, 1, 2]), dice.choice([0, 0, 0, 1, 2, 3, 4])
+        if not self.has_stable_sort:
+            target = pb.RangeRequest.KEY
         # Without a sort order, etcd 3.4 applies the limit before sorting, and later releases after.
         limited = order != 0 or target == 0
         return pb.RangeRequest(
@@ -234,7 +238,7 @@ SEEDS = int(os.environ.get("KNARR_ETCD_SEEDS", "0"))
 @pytest.mark.parametrize("seed", range(SEEDS or 12))
 def test_every_response_matches_etcd(pair: tuple[Stubs, Stubs], seed: int) -> None:
     knarr_store, reference = pair
-    requests = Requests(seed, current_revision(reference))
+    requests = Requests(seed, reference)
     for step in range(150):
         kind, request = requests.next()
         expected, actual = (
@@ -249,7 +253,7 @@ def test_every_response_matches_etcd(pair: tuple[Stubs, Stubs], seed: int) -> No
 @pytest.mark.parametrize("seed", range(SEEDS or 5))
 def test_every_watch_sees_etcds_events(pair: tuple[Stubs, Stubs], seed: int) -> None:
     knarr_store, reference = pair
-    requests = Requests(1000 + seed, current_revision(reference))
+    requests = Requests(1000 + seed, reference)
     start = requests.revision
     for _ in range(60):
         kind, request = requests.next()

@@ -5,6 +5,7 @@ import struct
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
+from typing import ClassVar
 
 import grpc
 import hpack
@@ -70,12 +71,22 @@ async def server() -> AsyncIterator[Server]:
     assert not instance.connections
 
 
+@pytest.fixture(autouse=True)
+async def close_clients() -> AsyncIterator[None]:
+    yield
+    while Client.opened:
+        Client.opened.pop().writer.close()
+
+
 class Client:
     """One raw connection."""
+
+    opened: ClassVar[list["Client"]] = []
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
         self.decoder = hpack.Decoder()
+        self.opened.append(self)
 
     @classmethod
     async def open(cls, server: Server, hello: bytes = frames.PREFACE + frames.settings_frame({})) -> "Client":

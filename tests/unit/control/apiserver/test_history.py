@@ -23,20 +23,22 @@ from protos.knarr import insight_pb2 as pb
 from raftstore.client import Client as Etcd
 
 
-def config(**data: str) -> ConfigMap:
-    return ConfigMap(metadata={"name": "past", "namespace": "default"}, data=data)
+def config(name: str = "past", **data: str) -> ConfigMap:
+    return ConfigMap(metadata={"name": name, "namespace": "default"}, data=data)
 
 
 REF = pb.ObjectRef(api_version="v1", kind="ConfigMap", namespace="default", name="past")
 
 
 async def test_history_lists_the_versions_of_a_deleted_object(client: Client) -> None:
-    first = await client.create(config(a="1"))
-    await client.patch(ConfigMap, "past", {"data": {"a": "2", "b": "x"}}, namespace="default")
-    await client.delete(ConfigMap, "past", namespace="default")
-    recreated = await client.create(config(a="3"))
-    await client.delete(ConfigMap, "past", namespace="default")
-    response = await client._stub.History(pb.HistoryRequest(object=REF, with_objects=True))
+    name = "deleted-twice"  # the store is shared, and has the history of the other tests' objects
+    ref = pb.ObjectRef(api_version="v1", kind="ConfigMap", namespace="default", name=name)
+    first = await client.create(config(name, a="1"))
+    await client.patch(ConfigMap, name, {"data": {"a": "2", "b": "x"}}, namespace="default")
+    await client.delete(ConfigMap, name, namespace="default")
+    recreated = await client.create(config(name, a="3"))
+    await client.delete(ConfigMap, name, namespace="default")
+    response = await client._stub.History(pb.HistoryRequest(object=ref, with_objects=True))
     summaries = [(version.verb, list(version.changes)) for version in response.versions]
     assert summaries == [
         ("delete", ["deleted"]),

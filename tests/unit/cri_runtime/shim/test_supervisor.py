@@ -5,6 +5,7 @@ import json
 import os
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -49,6 +50,8 @@ def test_the_terminal_of_an_abandoned_exec_is_closed(supervisor: Supervisor) -> 
     supervisor._adopt(connections[1][0])
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(terminal)
+    for end in (*connections[0], *connections[1], local):
+        end.close()
 
 
 def test_an_exit_reaches_every_container_that_claims_the_pid(supervisor: Supervisor) -> None:
@@ -82,8 +85,9 @@ def test_an_exec_that_sends_garbage_on_its_socket_is_read_no_longer(written: byt
     reports: list[dict] = []
     local, peer = status_socket()
     running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, local), lambda message, *_: reports.append(message), ())
-    peer.sendall(written)
-    running._status_pipe.read_reports()
+    with closing(local), closing(peer):
+        peer.sendall(written)
+        running._status_pipe.read_reports()
     assert [response["seq"] for response in reports] == [1]
 
 

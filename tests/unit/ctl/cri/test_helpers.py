@@ -156,30 +156,30 @@ def test_reading_a_growing_log_terminates(tmp_path: Path) -> None:
     """A container may write faster than we read."""
     log = tmp_path / "0.log"
     log.write_bytes(LOG)
-    reader = LogReader(log)
-    with log.open("ab") as container:
-        read = 0
-        for _ in reader.lines():
-            read += 1
-            container.write(LOG)
-            container.flush()
-    assert read == LOG.count(b"\n")
-    assert len(list(reader.lines())) == read * read
+    with LogReader(log) as reader:
+        with log.open("ab") as container:
+            read = 0
+            for _ in reader.lines():
+                read += 1
+                container.write(LOG)
+                container.flush()
+        assert read == LOG.count(b"\n")
+        assert len(list(reader.lines())) == read * read
 
 
 def test_lines_written_just_before_a_rotation_are_read(tmp_path: Path) -> None:
     log = tmp_path / "0.log"
     log.write_bytes(b"1\n")
-    reader = LogReader(log)
-    seen = []
-    for line in reader.lines():
-        seen.append(line)
-        if line == b"1\n":
-            with log.open("ab") as container:
-                container.write(b"2\n")
-            log.rename(tmp_path / "0.log.1")
-            log.write_bytes(b"3\n")
-    assert seen == [b"1\n", b"2\n", b"3\n"]
+    with LogReader(log) as reader:
+        seen = []
+        for line in reader.lines():
+            seen.append(line)
+            if line == b"1\n":
+                with log.open("ab") as container:
+                    container.write(b"2\n")
+                log.rename(tmp_path / "0.log.1")
+                log.write_bytes(b"3\n")
+        assert seen == [b"1\n", b"2\n", b"3\n"]
 
 
 def test_a_rotated_file_is_read_until_the_runtime_writes_to_the_new_one(tmp_path: Path) -> None:
@@ -199,9 +199,9 @@ def test_the_last_lines_of_a_long_log(tmp_path: Path, lines: int) -> None:
     log = tmp_path / "0.log"
     text = [b"2026-01-31T12:00:00Z stdout F line %d\n" % number for number in range(8000)]
     log.write_bytes(b"".join(text))
-    reader = LogReader(log)
-    reader.seek_tail(lines)
-    assert list(reader.lines()) == (text[-lines:] if lines else [])
+    with LogReader(log) as reader:
+        reader.seek_tail(lines)
+        assert list(reader.lines()) == (text[-lines:] if lines else [])
 
 
 @pytest.mark.parametrize(("lines", "shown"), [(-1, 9), (0, 0), (2, 2), (3, 3), (5, 5), (9, 9), (20, 9)])
@@ -209,13 +209,13 @@ def test_rotated_files_are_read_as_one_log(tmp_path: Path, lines: int, shown: in
     text = [b"2026-01-31T12:00:00Z stdout F line %d\n" % number for number in range(12)]
     for name, start in (("0.log.2", 0), ("0.log.1", 3), ("0.log", 6)):
         (tmp_path / name).write_bytes(b"".join(text[start : start + 3]))
-    reader = LogReader(tmp_path / "0.log")
-    reader.seek_tail(lines)
-    assert list(reader.lines()) == text[9 - shown : 9]
-    (tmp_path / "0.log").replace(tmp_path / "0.log.2")  # two rotations between reads
-    (tmp_path / "0.log.1").write_bytes(text[9])
-    (tmp_path / "0.log").write_bytes(b"".join(text[10:]))
-    assert list(reader.lines()) == text[9:]
+    with LogReader(tmp_path / "0.log") as reader:
+        reader.seek_tail(lines)
+        assert list(reader.lines()) == text[9 - shown : 9]
+        (tmp_path / "0.log").replace(tmp_path / "0.log.2")  # two rotations between reads
+        (tmp_path / "0.log.1").write_bytes(text[9])
+        (tmp_path / "0.log").write_bytes(b"".join(text[10:]))
+        assert list(reader.lines()) == text[9:]
 
 
 def test_a_reader_continues_after_its_file_was_rotated_away(tmp_path: Path) -> None:

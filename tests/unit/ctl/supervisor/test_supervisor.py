@@ -44,6 +44,12 @@ def start(layout: Layout, component: Component, settings: Settings = SETTINGS) -
     return running.process
 
 
+def is_launched(component: Component, layout: Layout) -> bool:
+    running = supervisor_client.launch(component, layout)
+    running.release()
+    return running.process.alive()
+
+
 def successor(layout: Layout, component: Component, of: processes.Process) -> processes.Process:
     def check() -> processes.Process | None:
         process = processes.read_pid_file(layout.pid_file(component.name))
@@ -65,7 +71,7 @@ def test_a_dead_component_is_restarted_with_backoff_and_the_reason_is_reported(l
     )
     assert (history["restarts"], history["reason"]) == (1, "was killed by signal 9 (SIGKILL)")
     assert 5 < history["starts_in_s"] <= 10
-    assert supervisor_client.launch(one, layout).process.alive()  # 'ctl up' does not wait
+    assert is_launched(one, layout)  # 'ctl up' does not wait
 
 
 @pytest.mark.parametrize("is_full", [True, False], ids=["full disk", "cannot be opened"])
@@ -165,7 +171,7 @@ def test_a_component_waits_for_its_dependencies(layout: Layout) -> None:
     base = server("base", free_port())
     top = replace(sleeper("top"), needs=["base"])
     supervisor_client.launch_when_ready(base, layout).release()
-    until(lambda: supervisor_client.launch(base, layout).process.alive(), "it runs")
+    until(lambda: is_launched(base, layout), "it runs")
     first = supervisor_client.launch(top, layout)
     first.release()
     supervisor_client.supervise(LocalCluster(layout, SETTINGS), [base, top])
