@@ -63,7 +63,7 @@ def test_ctrl_c_logs_no_errors_for_open_connections(
             requested.set()
             await asyncio.Event().wait()
 
-        serving, _, writer = await connect(Server(silent), capfd)
+        serving, (_, writer), _ = await connect(Server(silent), capfd)
         await requested.wait()
         serving.cancel()  # closing the loop then cancels the connection
         writer.close()

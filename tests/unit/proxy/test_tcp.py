@@ -73,7 +73,7 @@ def accept(stack, server):
 
 
 def test_a_backend_that_times_out_is_replaced_by_another(stack, monkeypatch):
-    monkeypatch.setattr(tcp, "CONNECT_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(tcp, "CONNECT_TIMEOUT_S", 2)  # it also applies to the good backend, on a busy host
     silent, good = backend(stack, backlog=0), backend(stack)
     connect(stack, silent.getsockname())  # its backlog is full: the kernel drops further SYNs
     running = Running(stack)
