@@ -165,6 +165,8 @@ class Channel:
         while True:
             if self._is_closed:
                 raise grpc.aio.UsageError("Channel is closed.")
+            if self._caller is not None and self._caller.is_open:  # another call has connected while this one waited
+                return self._caller
             if self._connecting is None:
                 self._connecting = loop.create_task(self._connect(), name="connect")
                 self._connecting.add_done_callback(self._on_connect_done)
@@ -180,16 +182,17 @@ class Channel:
 
     def _on_connect_done(self, task: "asyncio.Task[ClientConnection]") -> None:
         self._connecting = None
-        if not task.cancelled() and task.exception() is None:
-            self._caller = task.result()
+        if not task.cancelled():
+            task.exception()  # mark it as retrieved, since all calls may have timed out
 
     async def _connect(self) -> ClientConnection:
         """Connect. Raises ConnectionError."""
         try:
             async with asyncio.timeout(CONNECT_S):
-                return await connect(
+                self._caller = await connect(  # set in this step, so that ``close`` either cancels it or closes it
                     self._target, self._tls.current() if self._tls else None, PING_INTERVAL_S, PING_TIMEOUT_S
                 )
+                return self._caller
         except OSError as err:
             # asyncio's own message repeats the address
             cause = os.strerror(err.errno) if isinstance(err, ConnectionError) and err.errno else str(err)

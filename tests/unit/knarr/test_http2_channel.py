@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import socket
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -12,6 +13,7 @@ from support.reservations import free_port
 from knarr.rpc.http2 import Channel, Server, connection
 from knarr.rpc.serving import open_channel
 from knarr.rpc.targets import NOT_CONNECTED
+from knarr.tasks import cancel_and_wait
 
 SIZES = [0, 1, 16_379, 16_380, 65_531, 300_000]
 
@@ -149,3 +151,28 @@ async def test_the_channel_reconnects_after_a_server_restart() -> None:
         await server.start()
         assert await waiting == b"c"
     await server.stop(0)
+
+
+async def test_a_waiting_call_uses_the_connection_that_another_has_opened_meanwhile() -> None:
+    server, port = Server(1 << 20, 60, 20), free_port()
+    async with Channel(f"127.0.0.1:{port}") as channel:
+        one = channel.unary_unary("/test/One", bytes, bytes)
+        waiting = asyncio.create_task(one(b"a", timeout=60, wait_for_ready=True))
+        with pytest.raises(grpc.aio.AioRpcError):
+            await one(b"b")  # it shares the failed connection attempt of the waiting call
+        serve(server, port)
+        await server.start()
+        assert (await one(b"c", wait_for_ready=True), await waiting) == (b"c", b"a")
+        assert len(server.connections) == 1
+    await server.stop(0)
+
+
+@pytest.mark.parametrize("iterations", range(12))
+async def test_closing_at_any_step_of_a_connection_attempt_leaves_nothing_open(iterations: int) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        async with Channel(f"127.0.0.1:{listener.getsockname()[1]}") as channel:
+            call = asyncio.create_task(channel.unary_unary("/test/One", bytes, bytes)(b"a"))
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+        await cancel_and_wait(call)
+        assert channel._caller is None or not channel._caller.is_open
