@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -64,7 +65,12 @@ def _collect_unclosed_resources(request: pytest.FixtureRequest) -> Iterator[None
 
 
 def _open_descriptors() -> set[str]:
-    return set(os.listdir("/proc/self/fd"))  # noqa: PTH208
+    """What each descriptor refers to, since its number may be reused."""
+    targets = set()
+    for number in os.listdir("/proc/self/fd"):  # noqa: PTH208 - pathlib is too slow for every test
+        with suppress(FileNotFoundError):
+            targets.add(number + os.readlink(f"/proc/self/fd/{number}"))  # noqa: PTH115
+    return targets
 
 
 def pytest_collection_finish() -> None:

@@ -57,7 +57,11 @@ class Plugin:
         self.socket = socket.socket(socket.AF_UNIX)
         self.socket.connect(str(path))
         threading.Thread(target=self._read, daemon=True).start()
-        self.call("RegisterPlugin", nri.RegisterPluginRequest(plugin_name=name, plugin_idx=index))
+        try:
+            self.call("RegisterPlugin", nri.RegisterPluginRequest(plugin_name=name, plugin_idx=index))
+        except Refused:
+            self.close()
+            raise
 
     def call(self, method: str, request: Any) -> bytes:
         """Call the runtime. Raises Refused."""

@@ -29,6 +29,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.root)
+            # docker-py leaves the socket of a failed connection or of an attached stream to the garbage collector.
+            item.add_marker(
+                pytest.mark.filterwarnings("ignore:unclosed <(socket.socket|ssl.SSLSocket):ResourceWarning")
+            )
             item.add_marker(pytest.mark.xdist_group(f"engine-{item.path.stem}"))
 
 

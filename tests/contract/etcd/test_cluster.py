@@ -454,7 +454,7 @@ def test_the_leases_and_streams_of_etcdctl_survive_a_rolling_restart(
         def hold(*words: str) -> IO[str]:
             command = [any_etcdctl, "--endpoints", cluster.endpoints, *words]
             process = subprocess.Popen(command, env={"ETCDCTL_API": "3"}, stdout=subprocess.PIPE, text=True)
-            stack.callback(process.wait)
+            stack.enter_context(process)
             stack.callback(process.kill)
             assert process.stdout is not None
             return process.stdout

@@ -44,7 +44,7 @@ def test_etcdctl_reads_writes_watches_and_keeps_leases(start_knarr: Any, any_etc
         assert [watching.stdout.readline().strip()[:4] for _ in range(3)] == ["PUT", "a", "xxxx"]
     finally:
         watching.kill()
-        watching.wait()
+        watching.communicate()
 
 
 @FRONT_ENDS

@@ -4,6 +4,7 @@ import base64
 import http.client
 import json
 import ssl
+import weakref
 from typing import Any
 
 import pytest
@@ -23,6 +24,7 @@ class Caller:
         connect = http.client.HTTPSConnection if context else http.client.HTTPConnection
         more = {"context": context} if context else {}
         self.connection = connect(host, int(port), timeout=30, **more)
+        weakref.finalize(self, self.connection.close)
         self.token = ""
 
     def send(self, path: str, body: Any = "", method: str = "POST", **headers: str) -> http.client.HTTPResponse:

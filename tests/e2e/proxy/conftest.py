@@ -95,7 +95,7 @@ class Namespace:
             sock.bind((source, 0))
         try:
             await asyncio.get_running_loop().sock_connect(sock, (address, port))
-        except OSError:
+        except BaseException:
             sock.close()
             raise
         return await asyncio.open_connection(sock=sock, limit=1 << 20)

@@ -88,6 +88,8 @@ def test_a_new_policy_blocks_an_established_connection_even_if_only_the_server_s
     client_sock.settimeout(10)
     server_sock.send(b"c")
     assert client_sock.recv(1) in (b"b", b"c")  # the connection resumes, and TCP retransmits what was lost
+    for sock in (listening, client_sock, server_sock):
+        sock.close()
 
 
 def test_an_isolated_pod_keeps_its_connection_to_its_node(network: dict[str, Any]) -> None:
@@ -103,6 +105,8 @@ def test_an_isolated_pod_keeps_its_connection_to_its_node(network: dict[str, Any
     for sender, receiver in ((client_sock, server_sock), (server_sock, client_sock)):
         sender.send(b"a")
         assert receiver.recv(1) == b"a"
+    for sock in (listening, client_sock, server_sock):
+        sock.close()
 
 
 def test_policies_are_restored_after_a_ruleset_flush(ns: Any) -> None:

@@ -340,6 +340,7 @@ async def test_a_refused_connection_does_not_block_other_ports(cluster: Client, 
         assert responses[0].startswith(b"\x01error forwarding port 1 to pod") and responses[1] == b"\x02cba"
 
 
+@pytest.mark.filterwarnings("ignore:unclosed <socket.socket:ResourceWarning")  # that client does not close its sockets
 async def test_the_official_python_client_can_exec_and_port_forward(cluster: Client, free_port: int) -> None:
     import kubernetes
     from kubernetes.stream import portforward

@@ -175,7 +175,8 @@ def test_port_forward_reaches_the_pods_localhost(argv: list[str], container: str
     with socket.create_connection(("127.0.0.1", port)) as client:
         client.sendall(b"abc")
         assert client.recv(100) == b"cba"
-    assert serving.wait(20) == 0
+    serving.communicate(timeout=20)
+    assert serving.returncode == 0
     forwarding.send_signal(signal.SIGINT)
     forwarding.communicate(timeout=20)
 
@@ -254,6 +255,7 @@ def test_logs_follows_across_rotations_until_the_container_exits(
     attached.stdin.flush()
     assert following.wait(20) == 0
     assert following.stdout.read() == b"after\n"
+    following.stdout.close()
     attached.communicate(timeout=20)
     ctl("rm", container_id)
 
@@ -274,6 +276,7 @@ def test_events_are_streamed(ctl: Ctl, argv: list[str], configs: Path, runtime: 
         seen += process.stdout.read() or b""
     process.send_signal(signal.SIGINT)
     assert process.wait(20) == 130
+    process.stdout.close()
     assert b'"name": "seen"' in seen
 
 
