@@ -172,7 +172,10 @@ class Channel:
                 self._connecting.add_done_callback(self._on_connect_done)
             try:
                 async with asyncio.timeout_at(deadline):
-                    return await asyncio.shield(self._connecting)
+                    caller = await asyncio.shield(self._connecting)
+                if not caller.is_open:  # it has already ended its calls, and would never end this one
+                    raise ConnectionError(f"{self._target}: the connection was closed")
+                return caller
             except TimeoutError:
                 raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, f"{self._target} is not responding") from None
             except ConnectionError as err:

@@ -9,6 +9,7 @@ from typing import Any
 import grpc
 import pytest
 from support.reservations import free_port
+from support.waiting import until_async
 
 from knarr.rpc.http2 import Channel, Server, connection
 from knarr.rpc.serving import open_channel
@@ -174,5 +175,6 @@ async def test_closing_at_any_step_of_a_connection_attempt_leaves_nothing_open(i
             call = asyncio.create_task(channel.unary_unary("/test/One", bytes, bytes)(b"a"))
             for _ in range(iterations):
                 await asyncio.sleep(0)
+        await until_async(call.done, "the call to fail", 10)
         await cancel_and_wait(call)
         assert channel._caller is None or not channel._caller.is_open
