@@ -24,7 +24,7 @@ from support.waiting import until
 pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("newuidmap"), reason="needs root and newuidmap"),
+    pytest.mark.needs("newuidmap"),
 ]
 
 TIMEOUT_S = 120
@@ -347,7 +347,7 @@ def test_checkouts_run_their_own_builds_and_remove_their_images(app: Directory) 
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("helm"), reason="needs helm")
+@pytest.mark.needs("helm")
 def test_the_guide_to_charts_does_what_it_shows(host: Host) -> None:
     text = (PROJECT / "docs/guides/charts.md").read_text()
     first, *steps = steps_of(text)
@@ -389,7 +389,7 @@ data: {password: {{ if $old }}{{ $old.data.password }}{{ else }}{{ randAlphaNum 
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("helm"), reason="needs helm")
+@pytest.mark.needs("helm")
 def test_a_chart_waits_for_its_hook_and_keeps_its_password(app: Directory) -> None:
     namespace = f"-n {app.path.name}"
     (app.path / "Dockerfile").unlink()

@@ -278,7 +278,7 @@ def test_the_fixture_applies_a_packaged_chart_with_its_own_kind(cluster, tmp_pat
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("helm"), reason="needs helm")
+@pytest.mark.needs("helm")
 def test_a_chart_is_not_silently_rendered_without_the_cluster(cluster, tmp_path):
     def render(template, kubeconfig=cluster.kubeconfig):
         (tmp_path / "templates/a.yaml").write_text(template)

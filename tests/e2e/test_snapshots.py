@@ -1,9 +1,7 @@
 """Snapshots, node sizes and kept clusters, as the users of the test kit get them."""
 
 import json
-import os
 import re
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,7 +16,7 @@ from knarr import TemporaryCluster
 pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("newuidmap"), reason="needs root and newuidmap"),
+    pytest.mark.needs("newuidmap"),
 ]
 
 SERVE = "trap 'echo stop >>/data/log; exit' TERM; echo start >>/data/log; busybox httpd -f -p 8000 -h /data & wait"

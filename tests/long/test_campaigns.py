@@ -34,7 +34,8 @@ CAMPAIGNS = {
     "versions": "python -m tests.versions",
     "guest-cgroup2": f"python -m tests.guest -- {PYTEST} {KERNEL_TESTS}",
     "guest-systemd": f"python -m tests.guest --systemd -- {PYTEST} tests/contract/engine/test_cgroups.py",
-    "guest-wireguard": f"python -m tests.guest --seconds 7200 -- {PYTEST} tests/e2e/cluster/test_encryption.py",
+    "guest-wireguard": f"python -m tests.guest --seconds 7200 -- {PYTEST} tests/e2e/cluster/test_encryption.py "
+    "tests/unit/proxy/test_pod_routes.py",
 }
 
 pytestmark = [

@@ -15,7 +15,7 @@ DECLARED = {
     "this host has reserved no huge pages": GUEST,
     "this processor has no huge pages of 2 MiB": OTHER_KERNEL,
     "the kernel finds no free memory for huge pages": "run them after a reboot",
-    "the kernel has no WireGuard": "python -m tests.guest runs them in a virtual machine",
+    "the kernel has no WireGuard": "make test-long K=guest-wireguard runs them in a virtual machine",
     "this kernel has no AppArmor": OTHER_KERNEL,
     "this kernel does not run 32-bit programs": OTHER_KERNEL,
     "needs IPv6": OTHER_KERNEL,

@@ -148,7 +148,7 @@ def test_systemd_in_a_container(client, host_programs):
 
 
 @needs_v2
-@pytest.mark.skipif(not shutil.which("dockerd"), reason="needs dockerd: make test-long K=guest-systemd")
+@pytest.mark.skipif(not shutil.which("dockerd"), reason="needs dockerd")
 def test_dockerd_in_a_container(client, host_programs):
     script = """cd /sys/fs/cgroup; mkdir init
         until xargs -rn1 <cgroup.procs >init/cgroup.procs; echo +cpu +memory +pids >cgroup.subtree_control; do :; done

@@ -11,7 +11,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
     pytest.mark.timeout(600 * TIMEOUT_FACTOR),
-    pytest.mark.skipif(not has_wireguard(), reason="the kernel has no WireGuard: see make test-long K=wireguard"),
+    pytest.mark.skipif(not has_wireguard(), reason="the kernel has no WireGuard"),
 ]
 
 WEB = """

@@ -48,6 +48,7 @@ WARNING = """
 
 
 @pytest.mark.timeout(400)
+@pytest.mark.long
 async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Path) -> None:
     cluster.ctl("apply", "-f", "-", stdin=OBJECTS)
     cluster.ctl("wait", "--for=condition=Ready", "pod/web")

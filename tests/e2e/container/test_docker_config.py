@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -68,7 +67,7 @@ def test_builds_and_containers_get_the_proxies(node: Any, configure: Configure, 
     node.ctl("image", "rm", "proxied")
 
 
-@pytest.mark.skipif(not shutil.which("docker"), reason="needs docker's command")
+@pytest.mark.needs("docker")
 def test_lists_have_the_configured_formats(node: Any, configure: Configure) -> None:
     node.container("run", "-d", "--name=box", "-v", "/data", *BUSYBOX, "sleep", "1000")
     formats = {"ps": "{{.Names}}", "stats": "{{.Name}}", "volumes": "{{.Driver}}", "networks": "{{.Name}}"}

@@ -238,7 +238,7 @@ def test_two_concurrent_writers_lose_nothing(tmp_path: Path) -> None:
     assert len(parse((tmp_path / "config").read_text())["users"]) == 8
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.root
 def test_under_sudo_the_file_is_written_with_the_callers_permissions(
     home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
