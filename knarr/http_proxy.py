@@ -120,6 +120,7 @@ def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
     try:
         response: HTTPResponse = opener.open(request, timeout=timeout_s)
     except HTTPError as err:
+        err.close()  # it is also the response, with its connection
         err.msg = redact(err.msg, secrets)
         raise
     except URLError as err:

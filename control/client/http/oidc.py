@@ -67,7 +67,8 @@ class OidcProvider:
         request.add_unredirected_header("Authorization", f"Basic {password}")
         try:
             return _fetch(request, tls)
-        except HTTPError:
+        except HTTPError as err:
+            err.close()
             form |= {key: value for key, value in client.items() if value}
             return _fetch(Request(url, urlencode(form).encode()), tls)
 
