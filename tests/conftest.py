@@ -62,6 +62,7 @@ def _collect_unclosed_resources(request: pytest.FixtureRequest) -> Iterator[None
     request.node.funcargs.clear()  # the values of the fixtures, which pytest would release only after its report
     if _open_descriptors() - before:
         gc.collect()
+        gc.freeze()  # or each collection would scan all that earlier tests have cached, for a minute in total
 
 
 def _open_descriptors() -> set[str]:
@@ -73,10 +74,15 @@ def _open_descriptors() -> set[str]:
     return targets
 
 
+def pytest_collection() -> None:
+    gc.disable()  # nearly everything that the collection creates stays
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from repeatedly scanning thousands of collected tests and their modules."""
     gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-pytestmark = pytest.mark.quick
+pytestmark = [pytest.mark.xdist_group("kubectl"), pytest.mark.quick]
 
 Kubectl = Callable[..., subprocess.CompletedProcess[str]]
 

@@ -394,7 +394,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run each test that uses ``runtime`` on both runtimes, except those in KNARR_ONLY."""
     if "runtime_name" not in metafunc.fixturenames:
         return
-    names: list[Any] = ["knarr"]
+    # Each worker would build the image for its own runtime, which takes longer than its share of the quick tests.
+    group = [pytest.mark.xdist_group("cri-quick")] if metafunc.definition.get_closest_marker("quick") else []
+    names: list[Any] = [pytest.param("knarr", marks=group)]
     if not _is_knarr_only(metafunc.module.__name__, metafunc.function.__name__):
         names.append(pytest.param("containerd", marks=[pytest.mark.long, pytest.mark.xdist_group("cri-containerd")]))
     metafunc.parametrize("runtime_name", names, scope="session")

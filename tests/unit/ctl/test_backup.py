@@ -187,6 +187,7 @@ def ctl(state_dir: Path, *words: str, prelude: str = "") -> "subprocess.Complete
 
 
 @pytest.mark.root
+@pytest.mark.slow
 def test_a_killed_restore_is_repeated_and_has_volumes_of_its_own(backup_file: Path, tmp_path: Path) -> None:
     new, restore = tmp_path / "new", ("backup", "restore", str(backup_file))
     kill = f"sys.addaudithook(lambda event, a: event == 'os.rename' and str(a[1]) == '{new}/up.json' and os._exit(9))"
