@@ -67,15 +67,18 @@ class OidcProvider:
         request.add_unredirected_header("Authorization", f"Basic {password}")
         try:
             return _fetch(request, tls)
-        except HTTPError as err:
-            err.close()
+        except HTTPError:
             form |= {key: value for key, value in client.items() if value}
             return _fetch(Request(url, urlencode(form).encode()), tls)
 
 
 def _fetch(request: Request, tls: ssl.SSLContext) -> dict[str, str]:
-    with urlopen(request, timeout=TIMEOUT_S, context=tls) as response:
-        return dict(json.load(response))
+    try:
+        with urlopen(request, timeout=TIMEOUT_S, context=tls) as response:
+            return dict(json.load(response))
+    except HTTPError as err:
+        err.close()  # it is also the response, with its connection
+        raise
 
 
 def _is_current(token: str) -> bool:

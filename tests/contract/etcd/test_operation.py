@@ -18,7 +18,8 @@ async def get(url: str) -> tuple[int, str]:
             with urllib.request.urlopen(url, timeout=10) as response:
                 return response.status, response.read().decode()
         except urllib.error.HTTPError as err:
-            return err.code, err.read().decode()
+            with err:
+                return err.code, err.read().decode()
 
     return await asyncio.to_thread(fetch)
 

@@ -23,12 +23,13 @@ IMAGE = "python:host"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Everything here needs root and runs alone."""
+    """Everything here needs root and runs alone. The tests of a file share a cluster, and may build on each other."""
     here = str(Path(__file__).parent)
     for item in items:
         if str(item.path).startswith(here):
             item.add_marker(pytest.mark.root)
             item.add_marker(pytest.mark.serial)
+            item.add_marker(pytest.mark.random_order(disabled=True))
             if item.get_closest_marker("timeout") is None:
                 item.add_marker(pytest.mark.timeout(180))
 

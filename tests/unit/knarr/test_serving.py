@@ -5,7 +5,7 @@ import socket
 import ssl
 import subprocess
 import sys
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from pathlib import Path
 
 import grpc
@@ -98,7 +98,7 @@ async def test_a_slow_server_is_waited_for(tmp_path: Path) -> None:
         await asyncio.sleep(0.5)
         server_reader, server_writer = await asyncio.open_unix_connection(str(tmp_path / "s"))
         connected.set()
-        with suppress(OSError):
+        with suppress(OSError), closing(server_writer):
             await asyncio.gather(relay(reader, server_writer), relay(server_reader, writer))
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -259,7 +259,8 @@ async def proxy(
             if destination := await (socks if request.param == "socks5" else http)(reader, writer):
                 hosts.append(destination[0])
                 upstream_reader, upstream_writer = await asyncio.open_connection("127.0.0.1", destination[1])
-                await asyncio.gather(copy(reader, upstream_writer), copy(upstream_reader, writer))
+                with contextlib.closing(upstream_writer):
+                    await asyncio.gather(copy(reader, upstream_writer), copy(upstream_reader, writer))
 
     context, port = None, another_port()
     if request.param == "https":

@@ -41,6 +41,7 @@ class BarrierRunner:
         yield RunResult(0, self.upper)
 
 
+@pytest.mark.root
 async def test_stages_run_concurrently(build: Any, builder: Any, tmp_path: Path) -> None:
     builder.runner = BarrierRunner(tmp_path, 2)
     text = """FROM scratch AS base
@@ -59,6 +60,7 @@ COPY --from=two /a /2
     assert numbers == [f"{n}/9" for n in range(1, 10)]
 
 
+@pytest.mark.root
 async def test_the_first_failure_cancels_the_other_stages(build: Any, builder: Any, tmp_path: Path) -> None:
     builder.runner = runner = BarrierRunner(tmp_path, 2)
     text = "FROM scratch AS base\nCOPY a /a\nFROM base AS one\nRUN waits\nFROM base AS two\nRUN fail\nFROM base\n"
