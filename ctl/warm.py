@@ -134,7 +134,7 @@ def _run(connection: socket.socket, server: int) -> None:
     threading.Thread(target=_follow, args=(connection,), daemon=True).start()
     connection.sendall(warm.ACCEPTED)
     code = exit_code_of(words)
-    os.closerange(0, connection.fileno())  # whoever reads the output need not wait for this process to exit
+    os.closerange(0, connection.fileno())  # the reader of the output need not wait for this process to exit
     connection.sendall(bytes([code % 256]))
 
 

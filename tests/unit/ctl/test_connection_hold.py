@@ -15,12 +15,12 @@ from knarr.linux.libc import libc
 SERVICE = "10.96.0.5"
 
 
-@pytest.mark.root
 def retransmissions(sock: socket.socket) -> int:
     return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[2]  # tcpi_retransmits
 
 
-@pytest.mark.needs("ip")
+@pytest.mark.needs("ip", "nft")
+@pytest.mark.root
 def test_a_connection_that_comes_too_early_waits_for_the_listener() -> None:
     def work() -> None:
         libc("unshare", CLONE_NEWNET)
@@ -41,7 +41,7 @@ def test_a_connection_that_comes_too_early_waits_for_the_listener() -> None:
 
 
 @pytest.mark.root
-@pytest.mark.needs("ip")
+@pytest.mark.needs("ip", "nft")
 def test_a_held_connection_follows_a_redirect_that_was_added_meanwhile() -> None:
     def work() -> None:
         libc("unshare", CLONE_NEWNET)

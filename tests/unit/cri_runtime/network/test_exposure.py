@@ -153,7 +153,8 @@ async def test_a_pod_cannot_pose_as_the_nodes_loopback(host: Host, make_pod: Cal
 
 @pytest.mark.parametrize("path", [locks.FORWARDING, locks.ALLOCATION])
 def test_only_root_can_take_the_locks_of_the_network(path: str, node: None) -> None:
-    assert subprocess.run(["flock", "-n", path, "true"], capture_output=True, user=65534, check=False).returncode
+    result = subprocess.run(["setpriv", "--reuid=65534", "flock", "-n", path, "true"], capture_output=True)
+    assert result.returncode and result.stderr.startswith(b"flock: ")
     with locks.open_lock(path):
         assert Path(path).stat().st_mode & 0o077 == 0
 
