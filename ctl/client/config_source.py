@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from control.client.config import read_config, target_in
 from control.client.kubeconfig import entries, mark_of, merge, pem_file
-from ctl.client.global_flags import DEFAULT_CONTEXT
+from ctl.client.global_flags import DEFAULT_CONTEXT, KUBECONFIG_VARIABLE
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from knarr import text
@@ -101,12 +101,15 @@ def _select(context: "GlobalFlags") -> Source:
         if not _is_local_cluster(context, source):
             raise CtlError("$KUBECONFIG and $KNARR_STATE_DIR select different clusters: unset one, or use --kubeconfig")
         return source
-    local = _select_local(context)
+    local, is_same_cluster = _select_local(context), False
     with suppress(CtlError, OSError, ValueError):
         source = _read_variable(context)
+        is_same_cluster = _is_local_cluster(context, source)
         is_untouched = is_own_file and entries(source.config, "contexts").get(source.name) == DEFAULT_CONTEXT
         if is_untouched or _identity(source) == _identity(local):
             return local
+    if os.environ.get(KUBECONFIG_VARIABLE) == "no" and not is_same_cluster:
+        return local  # a program that starts its own cluster has merely inherited the user's variable
     if is_own_file:
         return _with_warning(local, "ctl has its own config of this cluster", "use --kubeconfig, or 'ctl config'")
     return _with_warning(local, "$KNARR_STATE_DIR takes precedence", "unset one of them, or use --kubeconfig")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from ctl.client.global_flags import KUBECONFIG_VARIABLE as KUBECONFIG_VARIABLE
 from ctl.client.global_flags import GlobalFlags
 from ctl.lib.defaults import RUN_DIR, STATE_DIR
 
@@ -24,8 +25,6 @@ RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
 """crictl's variable. The flag takes precedence."""
 RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
 """All environment variables that select another runtime."""
-KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
-"""The value ``no`` implies ``--no-kubeconfig`` for every ``ctl up``. For programs that start their own clusters."""
 
 
 class Context(GlobalFlags):
@@ -224,8 +223,8 @@ class _Warnings:
 
 
 def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
-    """The environment for commands on a cluster that a program owns, without the user's runtime and kubeconfig."""
-    inherited = {name: value for name, value in os.environ.items() if name not in (*RUNTIME_CHOICES, "KUBECONFIG")}
+    """The environment for commands on a cluster that a program owns, without the user's runtime selection."""
+    inherited = {name: value for name, value in os.environ.items() if name not in RUNTIME_CHOICES}
     return {**inherited, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
 
 

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
     T = TypeVar("T")
 
+KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
+"""The value ``no`` implies ``--no-kubeconfig`` for every ``ctl up``. For programs that start their own clusters."""
 DEFAULT_CONTEXT = {"cluster": "knarr", "user": "kubernetes-admin", "namespace": "default"}
 """The context that ``ctl up`` writes to both configs in the state directory."""
 

@@ -154,10 +154,18 @@ def test_a_command_keeps_its_target_when_the_config_changes(state):
 )
 def test_an_overridden_variable_causes_one_warning(state, monkeypatch, capsys, file, has_state_dir, warnings):
     monkeypatch.setenv("KUBECONFIG", file)
-    monkeypatch.setenv("KNARR_KUBECONFIG", "no")  # as in a test cluster
     monkeypatch.setenv("KNARR_STATE_DIR", str(state))
     flags = {"state_dir": state} if has_state_dir else {}
     assert namespace(**flags) == "default" and access_of(Context(**flags)) is None
+    assert capsys.readouterr().err.count("instead of $KUBECONFIG") == warnings
+
+
+@pytest.mark.parametrize(("file", "warnings"), [("team", 1), ("copy", 0), ("foreign", 0), ("missing", 0)])
+def test_a_programs_own_cluster_warns_only_about_a_config_of_that_cluster(state, monkeypatch, capsys, file, warnings):
+    monkeypatch.setenv("KUBECONFIG", file)
+    monkeypatch.setenv("KNARR_STATE_DIR", str(state))
+    monkeypatch.setenv("KNARR_KUBECONFIG", "no")
+    assert namespace(state_dir=state) == "default"
     assert capsys.readouterr().err.count("instead of $KUBECONFIG") == warnings
 
 
