@@ -11,6 +11,7 @@ from pathlib import Path
 
 from ctl.lab.lab import NETWORKS, Lab
 from ctl.lab.machine import Machine as Namespaces
+from ctl.lib.directories import remove_tree
 from support.waiting import until
 
 NETWORK = NETWORKS[0]
@@ -103,7 +104,9 @@ class Machines:
         self._stack = ExitStack()
 
     def __enter__(self) -> list[Machine]:
-        lab = Lab(Path(tempfile.mkdtemp(prefix="km", dir="/tmp")), is_linked=False, is_verbose=False)
+        directory = Path(tempfile.mkdtemp(prefix="km", dir="/tmp"))
+        self._stack.callback(remove_tree, directory)  # a lab keeps the files that a test has added
+        lab = Lab(directory, is_linked=False, is_verbose=False)
         self._stack.callback(lab.remove)
         try:
             lab.start(self._count)
