@@ -117,7 +117,8 @@ class Link:
     traffic: Traffic = field(default_factory=Traffic)
     task: "asyncio.Future[None] | None" = None
     _stream: OutgoingStream | None = None
-    _channel: grpc.aio.Channel | None = None
+    _stub: rpc.RaftStub | None = None
+    """Created while its channel is open: for a closed one, grpcio would use freed memory."""
     _contacted: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the member has contacted this one, which ends the pause between attempts."""
     _transfer: "asyncio.Task[Any] | None" = None
@@ -137,7 +138,7 @@ class Link:
 
     def stub(self) -> rpc.RaftStub | None:
         """A stub for unary calls, or None while there is no stream."""
-        return rpc.RaftStub(self._channel) if self._channel is not None and self.connected_at else None
+        return self._stub
 
     async def run(self) -> None:
         """Keep the stream open until canceled, reconnecting when it ends."""
@@ -178,7 +179,7 @@ class Link:
     def _note_lost(self) -> None:
         was_connected = self.connected_at
         self.connected_at = 0.0
-        self._channel = self._stream = None
+        self._stub = self._stream = None
         if was_connected:
             self.context.unreachable(self.id)
 
@@ -188,13 +189,14 @@ class Link:
         async with open_peer(self.context.config, url) as channel:
             probe = pb.ProbeRequest(sender=identity, to=self.id)
             metadata = [(PEER_URLS, ",".join(self.context.config.initial_advertise_peer_urls))]
-            await rpc.RaftStub(channel).Probe(probe, timeout=_PROBE_TIMEOUT_S, metadata=metadata)
+            stub = rpc.RaftStub(channel)
+            await stub.Probe(probe, timeout=_PROBE_TIMEOUT_S, metadata=metadata)
             tls = self.context.config.peer_tls if url.startswith("https:") else None
             async with asyncio.timeout(_PROBE_TIMEOUT_S):
                 stream = await open_stream(url, _STEP, tls, PEER_PING_INTERVAL_S, PEER_PING_TIMEOUT_S)
             try:
                 stream.send(pb.StepRequest(sender=identity, to=self.id).SerializeToString())
-                self._channel, self._stream, self.connected_at = channel, stream, time.monotonic()
+                self._stub, self._stream, self.connected_at = stub, stream, time.monotonic()
                 log.info("connected to a member", extra={"peer": f"{self.id:x}", "url": url})
                 return await stream.wait_for_end()
             finally:

@@ -69,8 +69,8 @@ class ReloadingChannel:
         return start
 
     def _current(self) -> grpc.aio.Channel:
-        if self._is_closed:
-            return self._channel
+        if self._is_closed:  # grpcio would use freed memory to look up the method, before it raises this
+            raise grpc.aio.UsageError("Channel is closed.")
         credentials = self._reloading.current() if self._reloading else None
         has_failed = not self._backoff and self._channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
         if has_failed or credentials is not self._credentials:

@@ -171,3 +171,12 @@ def test_an_authority_without_extensions_is_trusted_where_python_is_strict(
         handshake(strict)
     monkeypatch.setattr(ssl, "create_default_context", lambda *_, **__: strict)
     handshake(default_context())
+
+
+async def test_a_call_on_a_closed_channel_does_not_reach_grpcio(monkeypatch: pytest.MonkeyPatch) -> None:
+    """grpcio would look up the method in freed memory, which only sometimes crashes."""
+    async with open_channel("unix:///nonexistent", backoff=False) as channel:
+        stub = health_pb2_grpc.HealthStub(channel)
+    monkeypatch.setattr(channel._channel, "unary_unary", lambda *_, **__: pytest.fail("the closed channel was used"))
+    with pytest.raises(grpc.aio.UsageError, match="closed"):
+        stub.Check(health_pb2.HealthCheckRequest())

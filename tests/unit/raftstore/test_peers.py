@@ -83,13 +83,14 @@ async def connect(receiver: Any, tmp_path: Path) -> AsyncIterator[Callable[..., 
             copy,
         )
         link = Link(2, (receiver.url,), context, connected_at=1.0)
-        link._channel = peers.open_peer(context.config, receiver.url)
+        link.channel = peers.open_peer(context.config, receiver.url)
+        link._stub = rpc.RaftStub(link.channel)
         links.append(link)
         return link
 
     yield connect
     for link in links:
-        await link._channel.close()
+        await link.channel.close()
 
 
 async def test_a_snapshot_replaces_one_that_is_in_flight(
@@ -133,7 +134,7 @@ async def test_a_member_that_disconnects_while_the_database_is_copied_gets_no_sn
     connect: Callable[..., Link],
 ) -> None:
     async def copy(file: IO[bytes]) -> None:
-        await link._channel.close()
+        await link.channel.close()
 
     arrivals: list[bool] = []
     link = connect(copy, arrivals)
