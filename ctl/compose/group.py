@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ctl.client.docker.engine import Client, connect
-from ctl.compose.containers import Container, containers_of
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
 from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.project import Project
+from ctl.projects.engine.containers import Container, containers_of
 
 if TYPE_CHECKING:
     from ctl.client.context import Context

@@ -6,9 +6,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from ctl.client.docker.container_rows import format_address, row_of
-from ctl.compose.containers import Container, containers_of
 from ctl.compose.group import INDEX, SERVICES, Session, compose_command
-from ctl.compose.logs import Logs
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import warn_ignored
@@ -17,6 +15,8 @@ from ctl.projects.compose.labels import FILES, PROJECT
 from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.project import RESOURCES
 from ctl.projects.compose.schema import Data
+from ctl.projects.engine.containers import Container, containers_of
+from ctl.projects.engine.logs import Logs
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
 LISTING = cli.options(

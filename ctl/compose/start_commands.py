@@ -10,17 +10,7 @@ from typing import Any, cast
 from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.flags import parse_env
 from ctl.client.docker.streams import attach, console_size, execute, removed_if_interrupted
-from ctl.compose import engine_requests, images
-from ctl.compose.containers import (
-    containers_of,
-    post_start_hooks,
-    remove_container,
-    run_in_reverse_order,
-    stop_container,
-)
 from ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
-from ctl.compose.logs import Logs
-from ctl.compose.up import Up
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import refuse_with, warn_ignored
@@ -31,6 +21,16 @@ from ctl.projects.compose.model import Service
 from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.project import Project, check, is_true
 from ctl.projects.compose.schema import FILE, long_form, unknown_mount_options
+from ctl.projects.engine import engine_requests, images
+from ctl.projects.engine.containers import (
+    containers_of,
+    post_start_hooks,
+    remove_container,
+    run_in_reverse_order,
+    stop_container,
+)
+from ctl.projects.engine.logs import Logs
+from ctl.projects.engine.up import Up
 
 NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start dependencies.")
 IMAGES = cli.options(

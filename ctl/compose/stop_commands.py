@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from ctl.client.docker.engine import Client
 from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.prompts import confirm
-from ctl.compose.containers import Container, remove_container, run_in_reverse_order, stop_container
 from ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command
 from ctl.lib.parsing import cli
 from ctl.projects.compose.labels import PROJECT
@@ -14,6 +13,7 @@ from ctl.projects.compose.model import (
 )
 from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.project import Project
+from ctl.projects.engine.containers import Container, remove_container, run_in_reverse_order, stop_container
 
 
 @compose_command("down")

@@ -6,17 +6,17 @@ from pathlib import Path
 
 from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.streams import execute
-from ctl.compose.containers import Container, containers_of, run_hooks, stop_container
-from ctl.compose.engine_requests import exec_body
 from ctl.compose.group import SERVICES, Session, compose_command
-from ctl.compose.images import ensure_images
-from ctl.compose.logs import Logs
-from ctl.compose.up import Up
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
 from ctl.projects.compose.model import Hook
 from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.project import Project
+from ctl.projects.engine.containers import Container, containers_of, run_hooks, stop_container
+from ctl.projects.engine.engine_requests import exec_body
+from ctl.projects.engine.images import ensure_images
+from ctl.projects.engine.logs import Logs
+from ctl.projects.engine.up import Up
 from ctl.projects.watch.loop import Loop, NeedsRebuild, Overlays
 from ctl.projects.watch.overlay import Entries, Overlay, archive, copied, removal_commands
 from ctl.projects.watch.rules import has_sync_rules

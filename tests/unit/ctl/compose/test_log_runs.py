@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from ctl.client.docker.engine import Client
-from ctl.compose.logs import Logs
 from ctl.projects.compose.labels import PROJECT
+from ctl.projects.engine.logs import Logs
 
 
 class Engine(Client):

@@ -14,13 +14,14 @@ from pathlib import Path
 import pytest
 
 from ctl.client.docker.engine import Client
-from ctl.compose import images, start_commands, up
-from ctl.compose.containers import run_hooks
-from ctl.compose.engine_requests import HASH, container_body
+from ctl.compose import start_commands
 from ctl.lib.errors import CtlError
 from ctl.projects.compose import build, convert, supported_keys
 from ctl.projects.compose.project import RESOURCES, replicas_of
 from ctl.projects.compose.schema import FILE
+from ctl.projects.engine import images, up
+from ctl.projects.engine.containers import run_hooks
+from ctl.projects.engine.engine_requests import HASH, container_body
 
 EVERY_KEY = Path(__file__).with_name("every_key.yaml").read_text()
 READ_WHILE_RUNNING = {
@@ -107,7 +108,7 @@ def keys_without_effect(project, table, result_of):
 
 
 def test_every_key_that_up_lists_changes_its_requests(every_key, tmp_path, monkeypatch):
-    monkeypatch.setattr("ctl.compose.containers.execute", lambda engine, *request: engine.sent.append(request))
+    monkeypatch.setattr("ctl.projects.engine.containers.execute", lambda engine, *request: engine.sent.append(request))
     linked = type("Container", (), {"name": "db-1"})
     monkeypatch.setattr(up.Up, "_containers", lambda steps, name: [linked])
     unused = keys_without_effect(every_key, supported_keys.UP, lambda project: requests_of(project, tmp_path))

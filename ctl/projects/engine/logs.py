@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 from ctl.client.docker.engine import Client
 from ctl.client.docker.errors import DaemonError
-from ctl.compose.containers import Container
 from ctl.lib.console.prefixed_lines import PrefixedLines
 from ctl.lib.errors import CtlError
 from ctl.projects.compose.labels import PROJECT
 from ctl.projects.compose.progress import report_progress
+from ctl.projects.engine.containers import Container
 
 if TYPE_CHECKING:
     from ctl.client.docker.responses import ContainerState

@@ -13,16 +13,6 @@ from typing import TYPE_CHECKING, Literal
 
 from ctl.client.docker.engine import Client
 from ctl.client.images.docker_config import with_proxies
-from ctl.compose import engine_requests
-from ctl.compose.containers import (
-    Container,
-    containers_of,
-    remove_container,
-    run_hooks,
-    run_in_dependency_order,
-    stop_container,
-)
-from ctl.compose.images import find
 from ctl.lib.console.text_files import read_text
 from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose import labels
@@ -30,6 +20,16 @@ from ctl.projects.compose.model import ResourceKind, Service
 from ctl.projects.compose.progress import report_progress, warn_unsupported_keys
 from ctl.projects.compose.project import RESOURCES, Project, replicas_of
 from ctl.projects.compose.schema import Data
+from ctl.projects.engine import engine_requests
+from ctl.projects.engine.containers import (
+    Container,
+    containers_of,
+    remove_container,
+    run_hooks,
+    run_in_dependency_order,
+    stop_container,
+)
+from ctl.projects.engine.images import find
 
 if TYPE_CHECKING:
     from ctl.client.docker.responses import ContainerState

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 from ctl.client.docker.container_rows import name_of
 from ctl.client.docker.engine import Client
 from ctl.client.docker.streams import execute
-from ctl.compose.engine_requests import exec_body, project_of
 from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose.labels import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE
 from ctl.projects.compose.model import (
@@ -21,6 +20,7 @@ from ctl.projects.compose.model import (
 )
 from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.project import Project
+from ctl.projects.engine.engine_requests import exec_body, project_of
 
 if TYPE_CHECKING:
     from ctl.client.docker.responses import ContainerSummary

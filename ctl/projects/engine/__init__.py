@@ -1,0 +1,1 @@
+"""Runs a Compose project on the Docker engine, for ``ctl compose`` and ``ctl dev``."""

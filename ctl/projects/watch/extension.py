@@ -1,0 +1,32 @@
+"""What a project can add to the steps of the edit loop, such as commands on the host and port forwards."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+
+from ctl.projects.watch.files import Change
+
+
+class Extension:
+    """Adds nothing. A subclass wraps a step in a context manager, and raises CtlError to fail that step."""
+
+    def building(self, name: str, image: str) -> AbstractContextManager[object]:
+        """Wrap the build of a service's image. It runs in the build's thread, where ``sys.stdout`` is the build log."""
+        return nullcontext()
+
+    def syncing(self, name: str, changes: Sequence[Change]) -> AbstractContextManager[object]:
+        """Wrap a sync to a service's containers."""
+        return nullcontext()
+
+    def deploying(self) -> AbstractContextManager[object]:
+        """Wrap a deployment."""
+        return nullcontext()
+
+    def poll(self) -> None:
+        """Called after each poll of the target."""
+
+    def urls(self) -> Mapping[str, Sequence[str]]:
+        """Additional URLs, by the name of the workload that serves them."""
+        return {}
+
+    def close(self) -> None:
+        """Called when the loop stops."""
