@@ -55,8 +55,8 @@ def why(
         raise CtlError(f"specify a kind or an object, as in 'ctl why --verb {verb} pods'")
     kind, _, name = "/".join(words).partition("/")
     if kind in CONTAINER_KINDS and not verb:
+        from ctl.client.docker import why as why_containers
         from ctl.client.docker.engine import connect
-        from ctl.verbs.insight import why_containers
 
         engine = connect(context)
         return _print(why_containers.explain(engine, name) if name else why_containers.overview(engine), output_format)
@@ -86,8 +86,8 @@ def _explain_containers(context: Context, name: str, has_cluster: bool) -> pb.Wh
     """Explain a container, or all of them, if the engine is running and no other cluster is meant; otherwise None."""
     with suppress(CtlError, OSError):
         if (not has_cluster or context.is_own_cluster()) and (path := context.listening_engine_socket()):
+            from ctl.client.docker import why as why_containers
             from ctl.client.docker.engine import Client as Engine
-            from ctl.verbs.insight import why_containers
 
             return why_containers.explain(Engine(path), name) if name else why_containers.overview(Engine(path), False)
     return None

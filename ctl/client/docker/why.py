@@ -29,7 +29,7 @@ def explain(engine: Client, name: str) -> pb.WhyResponse:
     """Explain the container with this name or ID, or else that of a Compose service. Raises CtlError."""
     containers = _list(engine)
     try:
-        container = _inspect(engine, name)
+        container = inspect(engine, name)
     except DaemonError:
         matches = [item for item in containers if item.label("service") == name and item.label("oneoff") != "True"]
         if len({item.label("project") for item in matches}) > 1:
@@ -62,11 +62,12 @@ def _list(engine: Client) -> list[Container]:
     containers = []
     for entry in engine.get("/containers/json", all=True, limit=CONTAINERS_MAX):
         with suppress(DaemonError):  # it was removed meanwhile
-            containers.append(_inspect(engine, entry["Id"]))
+            containers.append(inspect(engine, entry["Id"]))
     return sorted(containers, key=lambda container: container.name)
 
 
-def _inspect(engine: Client, name: str) -> Container:
+def inspect(engine: Client, name: str) -> Container:
+    """A container with its uptime and its sockets. Raises DaemonError."""
     container = Container(engine.get(f"{path_of(name)}/json"))
     if not container.is_running:
         return container
