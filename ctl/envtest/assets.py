@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from ctl.lib.directories import user_cache
 from ctl.lib.errors import CtlError
 from knarr.files import replace_file
 
@@ -39,8 +40,7 @@ esac
 
 def default_directory() -> Path:
     """A directory in the user's cache. Each Python environment has its own, since the scripts name its interpreter."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    return cache / "knarr/envtest" / hashlib.sha256(os.fsencode(sys.executable)).hexdigest()[:12]
+    return user_cache() / "envtest" / hashlib.sha256(os.fsencode(sys.executable)).hexdigest()[:12]
 
 
 def write_assets(directory: Path) -> Path:

@@ -1,7 +1,13 @@
-"""Removes directories that containers have written to, and renames directories to keep a backup."""
+"""Finds the user's cache, removes directories that containers have written to, and renames others to keep a backup."""
 
+import os
 import subprocess
 from pathlib import Path
+
+
+def user_cache() -> Path:
+    """knarr's directory in the user's cache. It may not exist yet."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "knarr"
 
 
 def remove_tree(top: Path) -> None:

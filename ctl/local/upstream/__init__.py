@@ -1,0 +1,1 @@
+"""The control plane of Kubernetes itself, for ``ctl up --kubernetes``."""

@@ -1,0 +1,201 @@
+"""Resolves the value of ``--kubernetes``, and downloads a release into the user's cache.
+
+A mirror has the layout of Kubernetes' release site:
+
+    release/stable-1.33.txt                             the newest patch release, such as "v1.33.2"
+    release/v1.33.2/bin/linux/ARCH/PROGRAM              a program
+    release/v1.33.2/bin/linux/ARCH/PROGRAM.sha256       its checksum
+
+A release is downloaded into ``VERSION.partial`` under a lock, and renamed when all programs have been verified. So a
+directory with the name of a version is complete. After an interruption, the programs that were finished are reused.
+"""
+
+import fcntl
+import hashlib
+import os
+import re
+import shutil
+import sys
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager, suppress
+from http import HTTPStatus
+from http.client import HTTPException
+from pathlib import Path
+from urllib.error import HTTPError, URLError
+
+from ctl.lib.console.progress import format_bar
+from ctl.lib.console.spinner import ERASE
+from ctl.lib.directories import user_cache
+from ctl.lib.errors import CtlError
+from ctl.local.upstream.binaries import (
+    DIRECTORY_FORM,
+    PROGRAMS,
+    Binaries,
+    Version,
+    check_directory,
+    require_supported,
+)
+from knarr.files import replacing, sync_directory
+from knarr.http_proxy import open_url, proxy_of, split_login
+from knarr.linux.architecture import architecture
+
+MIRROR_VARIABLE = "KNARR_KUBERNETES_MIRROR"
+RELEASE_SITE = "https://dl.k8s.io"
+TIMEOUT_S = 20
+CHUNK_BYTES = 256 << 10
+
+_REQUESTED_VERSION = re.compile(r"v?(\d{1,4})\.(\d{1,4})(\.\d{1,4}(?:-(?:alpha|beta|rc)\.\d+)?)?", re.ASCII)
+
+
+def resolve_binaries(value: str) -> Binaries:
+    """The checked programs for a directory, or for a version such as ``1.33`` or ``v1.33.2``. Raises CtlError.
+
+    A minor version means its newest cached release, so only its first use needs the network.
+    """
+    if not value:
+        raise CtlError(f"--kubernetes takes a version such as 1.33, or {DIRECTORY_FORM}")
+    match = _REQUESTED_VERSION.fullmatch(value.strip())
+    if match is None or os.access(Path(value, PROGRAMS[0]), os.F_OK):
+        return check_directory(Path(value).expanduser() if value.startswith("~/") else Path(value))
+    require_supported(int(match[1]), int(match[2]))
+    minor = f"{int(match[1])}.{int(match[2])}"
+    cache = user_cache() / "kubernetes" / f"linux-{architecture()}"
+    try:
+        tag = f"v{minor}{match[3]}" if match[3] else _newest_cached(cache, minor) or _newest_released(minor)
+        if not (cache / tag).exists():
+            _download_release(cache / tag)
+    except OSError as err:
+        raise CtlError(f"cannot write to {cache}: {err.strerror}; XDG_CACHE_HOME chooses another cache") from err
+    try:
+        return check_directory(cache / tag)
+    except CtlError as err:
+        raise CtlError(f"{err}\nThe cached download is damaged. Remove {cache / tag} to download it again.") from err
+
+
+def _newest_cached(cache: Path, minor: str) -> str | None:
+    suffixes = (path.name.removeprefix(f"v{minor}.") for path in cache.glob(f"v{minor}.*"))
+    patches = [int(suffix) for suffix in suffixes if suffix.isdecimal()]
+    return f"v{minor}.{max(patches)}" if patches else None
+
+
+def _newest_released(minor: str) -> str:
+    url = _release_url(f"stable-{minor}.txt")
+    tag = _fetch_word(url)
+    if not re.fullmatch(rf"v{re.escape(minor)}\.[0-9]{{1,4}}", tag):
+        raise _download_error(url, f"the response is not a version of Kubernetes {minor}")
+    return tag
+
+
+def _release_url(path: str) -> str:
+    site = os.environ.get(MIRROR_VARIABLE, "").strip() or RELEASE_SITE
+    if not site.lower().startswith(("http://", "https://")):
+        raise CtlError(f"{MIRROR_VARIABLE} must be a URL that begins with https:// or http://")
+    return f"{site.rstrip('/').removesuffix('/release')}/release/{path}"
+
+
+def _download_release(directory: Path) -> None:
+    """Create ``directory``, whose name is the tag of a release."""
+    tag = directory.name
+    url = _release_url(f"{tag}/bin/linux/{architecture()}")
+    with _lock(directory.parent):
+        if directory.exists():  # another process has downloaded it meanwhile
+            return
+        checksums = {name: _fetch_checksum(f"{url}/{name}.sha256") for name in PROGRAMS}
+        print(f"Downloading Kubernetes {tag} from {split_login(url)[0]}", file=sys.stderr)
+        partial = directory.with_name(f"{tag}.partial")
+        partial.mkdir(exist_ok=True)
+        for name, checksum in checksums.items():
+            if not _has_checksum(partial / name, checksum):
+                _download_program(f"{url}/{name}", partial / name, checksum)
+        try:
+            version = check_directory(partial).version
+            if version != Version.parse(tag):
+                raise _download_error(url, f"the programs there have version {version}")
+        except CtlError:
+            shutil.rmtree(partial)
+            raise
+        partial.rename(directory)
+        sync_directory(directory.parent)
+
+
+@contextmanager
+def _lock(cache: Path) -> Iterator[None]:
+    cache.mkdir(parents=True, exist_ok=True)
+    with (cache / ".lock").open("a") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print("Waiting for another process that is downloading Kubernetes", file=sys.stderr)
+            fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+def _has_checksum(path: Path, checksum: str) -> bool:
+    if not path.exists():
+        return False
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest() == checksum
+
+
+def _download_program(url: str, path: Path, checksum: str) -> None:
+    digest, label = hashlib.sha256(), f"  {path.name:<24}"
+    with replacing(path, 0o755) as file:
+        try:
+            for chunk, total in _fetch(url):
+                file.write(chunk)
+                digest.update(chunk)
+                _show_on_terminal(label + format_bar(file.tell(), total or file.tell()))
+        finally:
+            _show_on_terminal("")
+        if digest.hexdigest() != checksum:
+            raise _download_error(url, f"its SHA-256 checksum is {digest.hexdigest()}, but should be {checksum}")
+        print(f"{label}{file.tell() / 1e6:.0f} MB, checksum verified", file=sys.stderr)
+
+
+def _show_on_terminal(line: str) -> None:
+    if sys.stderr.isatty():
+        print(ERASE + line, end="", file=sys.stderr, flush=True)
+
+
+def _fetch_checksum(url: str) -> str:
+    checksum = _fetch_word(url).lower()
+    if not re.fullmatch(r"[0-9a-f]{64}", checksum):
+        raise _download_error(url, "the response is not a SHA-256 checksum")
+    return checksum
+
+
+def _fetch_word(url: str) -> str:
+    """The first word of a small text file. A checksum may be followed by a file name."""
+    with closing(_fetch(url)) as chunks:
+        start, _ = next(chunks, (b"", 0))
+    return next(iter(start.decode("utf-8-sig", "replace").split()), "")
+
+
+def _fetch(url: str) -> Generator[tuple[bytes, int], None, None]:
+    """Yield each chunk of a file with the file's size, which is 0 if unknown. Raises CtlError."""
+    try:
+        with open_url(url, TIMEOUT_S) as response:
+            total = response.length or 0
+            while chunk := response.read(CHUNK_BYTES):
+                yield chunk, total
+            if response.length:
+                raise _download_error(url, f"the connection was closed with {response.length} bytes missing")
+    except HTTPError as err:
+        hint = "; check that this version has been released" if err.code == HTTPStatus.NOT_FOUND else ""
+        raise _download_error(url, f"{err.code} {err.reason}{hint}") from err
+    except ValueError as err:
+        raise CtlError(f"{MIRROR_VARIABLE} or the proxy is not a valid URL: {err}") from err
+    except (OSError, HTTPException) as err:
+        raise _download_error(url, str(err.reason if isinstance(err, URLError) else err)) from err
+
+
+def _download_error(url: str, cause: str) -> CtlError:
+    proxy = ""
+    with suppress(ValueError):  # an invalid port, which is the cause
+        proxy = split_login(proxy_of(url, os.environ))[0]
+    through = f" through the proxy {proxy}" if proxy else ""
+    return CtlError(
+        f"cannot download {split_login(url)[0]}{through}: {cause}\n"
+        f"Offline, use '--kubernetes DIRECTORY' with {DIRECTORY_FORM}. "
+        f"To download from another server, set {MIRROR_VARIABLE}."
+    )
