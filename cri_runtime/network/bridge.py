@@ -128,7 +128,7 @@ class BridgeNetwork:
     ) -> Attachment:
         """Give the namespace ``eth0`` with an address, a default route, its host ports, and loopback. Raises
         NetworkError, having left nothing behind; so does cancellation."""
-        return await self.join(sandbox_id, netns, port_mappings=port_mappings)
+        return await self.join(sandbox_id, netns, port_mappings=port_mappings, lineage=pod.lineage)
 
     async def join(
         self,
@@ -137,13 +137,14 @@ class BridgeNetwork:
         requested: Sequence[Address] = (),
         interface: str = INTERFACE,
         port_mappings: Iterable[PortMapping] = (),
+        lineage: str = "",
     ) -> Attachment:
         """As :meth:`attach`, with a choice of addresses and of the device's name. A user's network sets no default
         route, since the namespace may be in several."""
         if not self._state[0]:
             await self.setup()
         try:
-            return await self._run(self._attach, owner, netns, requested, interface, list(port_mappings))
+            return await self._run(self._attach, owner, netns, requested, interface, list(port_mappings), lineage)
         except asyncio.CancelledError:
             await self._run(self._undo, owner)  # a cancellation cannot stop the attach
             raise
@@ -346,11 +347,17 @@ class BridgeNetwork:
         return [*isolated, links.set_link_up(device)]
 
     def _attach(
-        self, owner: str, netns: Path, requested: Sequence[Address], interface: str, mappings: list[PortMapping]
+        self,
+        owner: str,
+        netns: Path,
+        requested: Sequence[Address],
+        interface: str,
+        mappings: list[PortMapping],
+        lineage: str,
     ) -> Attachment:
         try:
             by_version = {address.version: address for address in requested}
-            addresses = [pool.allocate(owner, by_version.get(pool.network.version)) for pool in self._pools]
+            addresses = [pool.allocate(owner, by_version.get(pool.network.version), lineage) for pool in self._pools]
             device = self._connect(owner, netns, addresses, interface)
             self._publish(owner, mappings)
         except (OSError, NetworkError):

@@ -5,6 +5,7 @@ writers cannot take the same address, and ``ls -l`` shows the pool. The records 
 and their addresses do not. So nothing is synced.
 """
 
+from hashlib import sha256
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 
@@ -17,7 +18,9 @@ class AddressPool:
     """The addresses of a node's pod CIDR, whose first host address is the gateway's, or of a user's :class:`Subnet`.
 
     A pod's address is not reused right after its release, since services may still route to it. A subnet allocates its
-    lowest free address, as Docker does, so a container that restarts usually keeps its address.
+    lowest free address, as Docker does, so a container that restarts usually keeps its address. The exception
+    is a pod with a lineage, which takes over the address of the pod that it replaces. A second directory of links
+    records the lineage of each address, also after its release and until another pod gets it.
 
     Not thread-safe. Invariant: ``_owners`` mirrors the directory.
     """
@@ -31,6 +34,8 @@ class AddressPool:
         self._dynamic = ip_network(subnet.dynamic or subnet.cidr)
         self._reserved = {self.network[0], self.network[-1], self.gateway.ip, *map(ip_address, subnet.reserved)}
         self._owners: dict[Address, str] = {}
+        self._lineage_directory = directory.with_name(f"{directory.name}-lineages")
+        self._lineages: dict[Address, str] = {}
         self._next = 0
 
     def reserve(self, address: Address) -> None:
@@ -46,10 +51,11 @@ class AddressPool:
         self._directory.mkdir(parents=True, exist_ok=True)
         links = sorted(self._directory.iterdir(), key=lambda link: link.lstat().st_mtime_ns)
         self._owners = {ip_address(link.name): str(link.readlink()) for link in links}
+        self._lineages = {ip_address(link.name): str(link.readlink()) for link in self._lineage_directory.glob("*")}
         in_pool = [address for address in self._owners if address in self.network]
         self._next = (int(in_pool[-1]) - int(self._dynamic[0]) + 1) if in_pool else 0
 
-    def allocate(self, owner: str, requested: Address | None = None) -> Interface:
+    def allocate(self, owner: str, requested: Address | None = None, lineage: str = "") -> Interface:
         """Allocate ``requested``, or else a free address, to ``owner``. An owner has one address: a second call returns
         the same.
 
@@ -57,18 +63,37 @@ class AddressPool:
         """
         address = self.address_of(owner)
         if address is None:
-            address = requested or self._free()
-            if address in self._owners or address in self._reserved:
+            lineage = lineage and sha256(lineage.encode()).hexdigest()  # a link cannot hold all text
+            address = requested or self._inherited(lineage) or self._free()
+            if not self._is_free(address):
                 raise AddressTaken(f"Address already in use: {address}")
+            self._record_lineage(address, lineage)
             (self._directory / str(address)).symlink_to(owner)
             self._owners[address] = owner
         return ip_interface(f"{address}/{self.network.prefixlen}")
+
+    def _inherited(self, lineage: str) -> Address | None:
+        earlier = (
+            address for address, other in self._lineages.items() if other == lineage and address in self._dynamic
+        )
+        return next((address for address in earlier if self._is_free(address)), None)
+
+    def _record_lineage(self, address: Address, lineage: str) -> None:
+        if self._lineages.pop(address, None):
+            (self._lineage_directory / str(address)).unlink(missing_ok=True)
+        if lineage:
+            self._lineage_directory.mkdir(exist_ok=True)
+            (self._lineage_directory / str(address)).symlink_to(lineage)
+            self._lineages[address] = lineage
+
+    def _is_free(self, address: Address) -> bool:
+        return address not in self._owners and address not in self._reserved
 
     def _free(self) -> Address:
         first, size = self._next if self._delays_reuse else 0, self._dynamic.num_addresses
         for offset in range(first, first + size):
             address = self._dynamic[offset % size]
-            if address not in self._owners and address not in self._reserved:
+            if self._is_free(address):
                 self._next = offset % size + 1
                 return address
         count = size - sum(address in self._dynamic for address in self._reserved)

@@ -37,6 +37,8 @@ class PodIdentity:
     annotations: Mapping[str, str] = field(default_factory=dict)
     dns: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """``servers``, ``searches`` and ``options``, if it has its own."""
+    lineage: str = ""
+    """If not empty, it prefers the address of an earlier pod with the same value."""
 
 
 @dataclass(frozen=True)

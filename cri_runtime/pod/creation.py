@@ -4,9 +4,11 @@ import asyncio
 import functools
 import os
 import secrets
+import stat
 import time
 from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
@@ -14,7 +16,7 @@ from cri_runtime.linux.process import start_ticks
 from cri_runtime.pod import cdi, lifecycle, signals, spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
-from cri_runtime.pod.extensions import DEFERRED_ROOTFS, IPC, is_restartable, trusted_annotation
+from cri_runtime.pod.extensions import DEFERRED_ROOTFS, FILL_VOLUMES, IPC, is_restartable, trusted_annotation
 from cri_runtime.pod.id_shifting import copy_with_shifted_ids
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
@@ -29,6 +31,7 @@ from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
 from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
+from protos.knarr.pods_pb2 import ContainerLayout
 
 MACHINE = os.uname().machine
 
@@ -119,6 +122,9 @@ async def _create(
         runtime.available_capabilities,
         runtime.emulates_ids,
     )
+    if FILL_VOLUMES in config.annotations:
+        async with runtime.volume_filling:
+            await in_thread(_fill_new_volumes, config, paths)
     if donor := ipc_donor(runtime, pod):
         document["shm"] = str(runtime.sandbox_state(donor.record.id) / SHARED / SHM)
     if (
@@ -155,6 +161,22 @@ async def _create(
         await sandbox.supervisor.connection.notify("prepare", container=container_id, directory=str(home))
     await durable
     return Container(record)
+
+
+def _fill_new_volumes(config: cri.ContainerConfig, paths: spec.HostPaths) -> None:
+    """Only directories that everyone may write to are filled, so that the change of their owner grants nothing."""
+    from cri_runtime.pod.rootfs import fill_volumes  # few pods need it, and it imports tarfile
+
+    targets = config.annotations[FILL_VOLUMES].split("\n")
+    sources = {Path(mount.host_path): mount for mount in config.mounts if mount.container_path in targets}
+    volumes = [
+        (mount.container_path, mount.host_path)
+        for path, mount in sources.items()
+        if path.is_absolute() and path.is_dir() and path.stat().st_mode & stat.S_IWOTH and not any(path.iterdir())
+    ]
+    if volumes:
+        layout = ContainerLayout(upper_dir=str(paths.container / "upper"), lower_dirs=map(str, paths.lower))
+        fill_volumes(layout, volumes)
 
 
 def ipc_donor(runtime: RuntimeState, pod: cri.PodSandboxConfig) -> Sandbox | None:

@@ -25,6 +25,12 @@ SHM_SIZE = "dev.knarr/shm-size"
 UNSET_ENV = "dev.knarr/unset-env"
 """Container annotation: the variables of its image that it does not get, separated by ``=``. It grants nothing, so it
 also applies to the pods of a kubelet."""
+FILL_VOLUMES = "dev.knarr/fill-volumes"
+"""Container annotation: the paths of mounts, one on each line, that get the image's files if they are empty and
+everyone may write to them. It also applies to the pods of a kubelet, which chooses the annotations of containers."""
+LINEAGE = "dev.knarr/lineage"
+"""Sandbox annotation: a name that pods share which replace each other. Such a pod gets the address of an earlier one,
+if that is free. It also applies to the pods of a kubelet."""
 MTAB = "dev.knarr/mtab"
 """Container annotation: ``true`` links /etc/mtab to /proc/mounts, unless the image has that file."""
 ULIMITS = "dev.knarr/ulimits"

@@ -140,9 +140,10 @@ def _is_dead(sandbox: Sandbox | None) -> bool:
 
 def kind_of(config: cri.PodSandboxConfig) -> cri.PodSandboxConfig | None:
     """The part of the config that a pre-created sandbox must match: the namespace options. None for pods that cannot
-    use one, because they need another network than the pod network, or other special namespaces."""
+    use one, because they need another network than the pod network, a certain address, or special namespaces."""
     options = config.linux.security_context.namespace_options
-    is_special = any(name in config.annotations for name in (extensions.UTS, extensions.IPC, extensions.SHM_SIZE))
+    special = extensions.UTS, extensions.IPC, extensions.SHM_SIZE, extensions.LINEAGE
+    is_special = any(name in config.annotations for name in special)
     if extensions.requested_network(config) or options.network == cri.NODE or is_special or has_user_namespace(options):
         return None
     kind = cri.PodSandboxConfig()

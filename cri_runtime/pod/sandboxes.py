@@ -171,6 +171,7 @@ class Sandboxes:
             config.metadata.uid,
             config.annotations,
             dns if any(dns.values()) else {},
+            config.annotations.get(extensions.LINEAGE, ""),
         )
         netns = self._runtime.sandbox_state(record.id) / NETNS
         network = await self._runtime.network.attach(record.id, netns, identity, config.port_mappings)

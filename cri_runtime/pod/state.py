@@ -143,6 +143,8 @@ class RuntimeState:
     unreadable: list[Path] = field(default_factory=list)
     """The damaged records that recovery has kept, with the files of their containers."""
 
+    volume_filling: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while volumes get an image's files, because two pods may share a new volume."""
     removals: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REMOVALS_MAX))
     """Limits how many directories are removed at the same time."""
     tasks: asyncio.TaskGroup | None = None

@@ -4,7 +4,7 @@
 host, and changes the documents before each apply. For manifests it does nothing.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,9 +14,11 @@ from control.client import Client, errors
 from ctl.client.context import Context
 from ctl.dev import ports
 from ctl.dev.application import Application
+from ctl.dev.image_configs import ImageConfigs
 from ctl.dev.pods import Pods
 from ctl.dev.start_order import COMPLETED, HOLD_FIELDS, find_waiting, has_failed, meets_condition
-from ctl.dev.workloads import PROJECT, REVISION, Key, Workload, add_metadata, key_of, template_of
+from ctl.dev.volumes import ServiceVolumes
+from ctl.dev.workloads import PROJECT, REVISION, Key, Version, Workload, add_metadata, key_of, template_of
 from ctl.local.state.settings import read_settings
 from ctl.projects.compose.convert import object_name
 from ctl.projects.compose.progress import report_progress, warn
@@ -45,9 +47,13 @@ class ComposeDeployment:
         self._inodes: dict[str, int] = {}
         self._workloads: dict[str, Workload] = {}
         self._waiting: dict[str, str] = {}
+        self._volumes = ServiceVolumes(ImageConfigs(context.ensure_runtime()))
+        self._blocked: dict[str, str] = {}
         self._is_due = False
 
-    def place(self, application: Application, documents: Sequence[Data], checks_all: bool) -> None:
+    def place(
+        self, application: Application, documents: list[Data], versions: Mapping[str, Version], checks_all: bool
+    ) -> None:
         """Put the pods on this host's first node, which has its addresses, without the ports that are taken."""
         if not application.is_converted:
             self._placed = None
@@ -56,6 +62,7 @@ class ComposeDeployment:
             run_blocking(self._inspect(documents))
         self._placed, self._inodes = application, {}
         ports.withdraw(documents, self._taken)
+        self._volumes.add_to(documents, application.project, versions)
         for template in filter(None, map(template_of, documents)):
             volumes = template["spec"].get("volumes", ())
             claims = {item["persistentVolumeClaim"]["claimName"] for item in volumes if "persistentVolumeClaim" in item}
@@ -71,6 +78,7 @@ class ComposeDeployment:
     def hold(self, documents: Sequence[Data], workloads: Sequence[Workload]) -> None:
         """Pause the workloads that wait for others."""
         self._workloads = {workload.key.name: workload for workload in workloads}
+        self._blocked = self._volumes.find_blocked(workloads) if self._placed else {}
         self._waiting = self._find_waiting()
         for document in documents:
             if document["kind"] in HOLD_FIELDS and key_of(document).name in self._waiting:
@@ -87,7 +95,7 @@ class ComposeDeployment:
             return False
         is_replaced = any(_file_inode(path) not in (0, inode) for path, inode in self._inodes.items())
         self._is_due = self._is_due or is_replaced or (bool(self._waiting) and self._find_waiting() != self._waiting)
-        return self._is_due
+        return self._is_due or self._volumes.needs_apply()
 
     async def _inspect(self, documents: Sequence[Data]) -> None:
         taken = await ports.find_taken(self._context, self._client, documents, self._project, self._node)
@@ -98,18 +106,16 @@ class ComposeDeployment:
                     f"again. Until then, 'ctl url service/{name}' prints another address."
                 )
         self._taken, self._remote_claims = taken, set()
-        new_claims = []
         for key in map(key_of, documents):
-            try:
+            with suppress(errors.NotFound):
                 if key.kind == "PersistentVolumeClaim":
                     await self._check_claim(key)
                 elif key.kind == "Job":
-                    await self._delete_if_failed(key)
-            except errors.NotFound:
-                if key.kind != "Job":
-                    new_claims.append(key.name)
-        if new_claims:
-            warn(f"unlike in Compose, new volumes do not get the files of the image: {', '.join(new_claims)}")
+                    await self._check_job(key)
+                elif key.kind == "Deployment":
+                    live = await self._client.get(Deployment, key.name, key.namespace)
+                    if live.metadata.labels.get(PROJECT) == self._project:
+                        self._volumes.observe(key.name, live.spec.template.metadata.annotations)
 
     async def _check_claim(self, key: Key) -> None:
         """Data on another node, as from an earlier release, keeps its pods there."""
@@ -120,14 +126,16 @@ class ComposeDeployment:
                 f"the volume {key.name} is on node {node}, so its services run there, and their ports are on that node"
             )
 
-    async def _delete_if_failed(self, key: Key) -> None:
-        """A Job is not retried, so it runs again with the next deployment, as with the next ``up``."""
+    async def _check_job(self, key: Key) -> None:
+        """A failed Job is not retried, so it runs again with the next deployment, as with the next ``up``."""
         job = await self._client.get(Job, key.name, key.namespace)
         if job.metadata.labels.get(PROJECT) == self._project and job.status.failed and not job.status.active:
             await self._client.delete(Job, key.name, key.namespace, propagation="Background", uid=job.metadata.uid)
+        else:
+            self._volumes.observe(key.name, job.spec.template.metadata.annotations)
 
     def _find_waiting(self) -> dict[str, str]:
-        return find_waiting(self._placed.project, self._has_started, self._meets) if self._placed else {}
+        return find_waiting(self._placed.project, self._has_started, self._meets, self._blocked) if self._placed else {}
 
     def _has_started(self, name: str) -> bool:
         live = self._live(name)

@@ -22,7 +22,10 @@ GOALS = {HEALTHY: "to be healthy", COMPLETED: "to complete"}
 
 
 def find_waiting(
-    project: Project, has_started: Callable[[str], bool], meets: Callable[[str, str, bool], bool]
+    project: Project,
+    has_started: Callable[[str], bool],
+    meets: Callable[[str, str, bool], bool],
+    blocked: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
     """The workloads that must wait, each with the reason. Pure.
 
@@ -30,8 +33,9 @@ def find_waiting(
         project: the selected services.
         has_started: whether the current revision of a service was released earlier.
         meets: for a service, a condition and whether it is required: whether the wait is over.
+        blocked: the workloads that wait for something else, each with the reason.
     """
-    services, waiting = project.services, dict[str, str]()
+    services, waiting = project.services, dict(blocked or {})
     graph = {name: service.get("depends_on", {}).keys() & services.keys() for name, service in services.items()}
     for name in TopologicalSorter(graph).static_order():
         unmet = [

@@ -197,7 +197,7 @@ class Cluster:
     def _apply(self, checks_all: bool = False) -> None:
         application = self._application
         documents = deepcopy(application.documents)
-        self._compose.place(application, documents, checks_all)
+        self._compose.place(application, documents, self._versions, checks_all)
         workloads = prepare(documents, self._objects.project, application.service_of, self._versions)
         self._compose.hold(documents, workloads)
         run_blocking(self._objects.apply(documents, application.is_converted, checks_all))

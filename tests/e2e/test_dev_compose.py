@@ -57,8 +57,6 @@ EFFECTS = {
     "ports": ("ports.target ports.published ports.host_ip ports.protocol", ["db", "refused", "udp"]),
 }
 """For each observation of compose_keys/probe.py: the keys that it shows, and the value that Docker documents."""
-WARNINGS = {"new volume": "new volumes do not get the files", "anonymous volume": "/anonymous"}
-"""What a warning says of a difference, if it does not name the key."""
 NOT_OBSERVED = {
     *("labels", "annotations", "ports.app_protocol"),  # for other programs
     *("mem_reservation", "deploy.resources.reservations.memory", "deploy.resources.reservations.cpus"),  # scheduling
@@ -140,7 +138,7 @@ def test_each_key_has_its_effect_or_a_warning(project: Directory, command: str) 
         for name, (keys, value) in EFFECTS.items()
         if observed[name] != value
         and (project.host.is_root or not name.endswith("limits"))  # this user has no cgroups
-        and not (command == "dev" and re.search(WARNINGS.get(name, rf"omitted: .*\b{keys}\b"), warnings))
+        and not (command == "dev" and re.search(rf"omitted: .*\b{keys}\b", warnings))
     }
     assert not differences
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from control.api.admission.podwarnings import APPARMOR_CONTAINER
-from control.api.pods.annotations import UNSET_ENV
+from control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS, UNSET_ENV
 from control.api.pods.references import containers_of
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.env import ConfigError, expand, referenced_names
@@ -187,6 +187,8 @@ def sandbox_config(
     )
     if node.owner:
         config.annotations[OWNER] = node.owner
+    if lineage := pod.metadata.annotations.get(KEEP_ADDRESS):
+        config.annotations[f"{RUNTIME_ANNOTATION_PREFIX}lineage"] = f"{pod.metadata.namespace}/{lineage}"
     config.port_mappings.extend(_port_mappings(pod))
     config.linux.CopyFrom(_linux_sandbox(pod, node))
     if userns is not None:
@@ -358,9 +360,22 @@ def _annotations(pod: core.Pod, spec: core.Container, attempt: int, backoff_s: f
     annotations[stop_plan.ANNOTATION] = json.dumps(plan)
     if unset := pod.metadata.annotations.get(UNSET_ENV):
         annotations[f"{RUNTIME_ANNOTATION_PREFIX}unset-env"] = unset
+    if paths := _paths_to_fill(pod, spec):
+        annotations[f"{RUNTIME_ANNOTATION_PREFIX}fill-volumes"] = "\n".join(paths)
     if inputs.cycle:
         annotations[CYCLE] = str(inputs.cycle)
     return {**annotations, MESSAGE_PATH: inputs.message_path} if inputs.message_path else annotations
+
+
+def _paths_to_fill(pod: core.Pod, spec: core.Container) -> list[str]:
+    """The paths of the annotation FILL_VOLUMES whose volumes the pod's author could write to anyway."""
+    requested = pod.metadata.annotations.get(FILL_VOLUMES, "").split("\n")
+    writable = {
+        volume.name
+        for volume in pod.spec.volumes
+        if any(map(volume.volumeSource.HasField, ("emptyDir", "persistentVolumeClaim"))) and not _is_readonly(volume)
+    }
+    return [mount.mountPath for mount in spec.volumeMounts if mount.mountPath in requested and mount.name in writable]
 
 
 def subpath_of(mount: core.VolumeMount, environment: Mapping[str, str | bytes]) -> str:

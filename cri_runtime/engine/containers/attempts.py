@@ -11,7 +11,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from cri_runtime.engine.containers.rootfs import fill_volumes
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.model import translate
 from cri_runtime.engine.model.mounts import is_engine_socket, with_shm
@@ -22,9 +21,9 @@ from cri_runtime.engine.networks.networks import Networks
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import Volumes
 from cri_runtime.pod import extensions
+from cri_runtime.pod.rootfs import fill_volumes
 from cri_runtime.pod.users import read_from_layers
 from knarr.files import make_directory, replace_file
-from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.linux.mount import mount, umount2
 from knarr.tasks import in_thread
@@ -160,8 +159,6 @@ class Attempts:
             paths = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
             if empty := [(target, path) for target, path in paths if not any(Path(path).iterdir())]:
                 await in_thread(fill_volumes, await self._runtime.layout(container.cri_id), empty)
-                for _, path in empty:
-                    await in_thread(sync_tree, Path(path))
         finally:
             await self._unmount_volumes(container)
 

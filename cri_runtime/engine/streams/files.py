@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from cri_runtime.engine.containers.attempts import resolve_subpath
-from cri_runtime.engine.containers.rootfs import Bind, mount_root, root_of_running
+from cri_runtime.engine.containers.rootfs import root_of_running
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound
 from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.model.views import timestamp
@@ -21,6 +21,7 @@ from cri_runtime.engine.runtime import Runtime, runtime_paths
 from cri_runtime.engine.volumes import Volumes
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.layers.tree import Rel, resolve, split
+from cri_runtime.pod.rootfs import Bind, mount_root
 from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.layer_diff import changes_in

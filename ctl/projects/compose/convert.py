@@ -2,8 +2,9 @@
 
 import re
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from ipaddress import ip_address
+from itertools import combinations
 from math import ceil
 from pathlib import Path
 
@@ -34,6 +35,7 @@ DATA_BYTES_MAX = 1 << 20
 FILE_BYTES_MAX = 512 << 10
 """A mounted file up to this size becomes a ConfigMap."""
 CLAIM_SIZE = "1Gi"
+DOCKER_SOCKET = "docker.sock"
 SEEDER_SUFFIX = "-volumes"
 """Of the init container that fills volumes."""
 _SEED = """\
@@ -77,7 +79,8 @@ class Conversion:
         """By kind and name."""
         self.notes: list[str] = []
         """What works differently in the cluster."""
-        if len({frozenset(service.get("networks", ())) for service in project.services.values()} - {frozenset()}) > 1:
+        networks = [service["networks"].keys() for service in project.services.values() if service.get("networks")]
+        if any(one.isdisjoint(other) for one, other in combinations(networks, 2)):
             self.notes.append("pods reach each other across networks that are not internal: add NetworkPolicies")
         for name, service in project.services.items():
             self._add_service(name, service)
@@ -85,7 +88,7 @@ class Conversion:
             self._add_hostname(name, service)
         for section in RESOURCES:
             for key, resource in project.used(section).items():
-                self._note_omitted(f"{section[:-1]} {key}", *CONVERT.unsupported(section, resource))
+                self._note_omitted(f"{section[:-1]} {key}", *self._unsupported(section, resource))
         for (kind, name), manifest in self.objects.items():
             if errors := validation_errors(manifest):
                 fail(f"a cluster would reject the {kind} {name}: {errors}. Change that value in the Compose file")
@@ -97,7 +100,7 @@ class Conversion:
 
     def _add_service(self, name: str, service: Service) -> None:
         """Add the objects of a Compose service."""
-        omitted = self._unsupported(service)
+        omitted = self._unsupported("services", service)
         if _is_declared_one_shot(service):
             omitted = [key for key in omitted if not key.startswith(("restart", "deploy.restart_policy"))]
             self._note_unless_local(
@@ -109,13 +112,17 @@ class Conversion:
         if policy := network_policy(self._project, name, object_name):
             self._add("networking.k8s.io/v1", "NetworkPolicy", name, spec=policy)
 
-    def _unsupported(self, service: Service) -> list[str]:
-        """The keys of a service that have no translation."""
-        return CONVERT.unsupported("services", service)
+    def _unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
+        """The keys of a service or resource that have no translation."""
+        return CONVERT.unsupported(section, item)
 
     def _note_unless_local(self, text: str) -> None:
         """Add a note for a difference that ``ctl dev`` does not have."""
         self.notes.append(text)
+
+    def _may_mount(self, path: Path) -> bool:
+        """Whether a pod may mount this path of its node. The kubelet would create a missing socket as a directory."""
+        return path.name != DOCKER_SOCKET
 
     def _may_copy(self, mount: Mount) -> bool:
         """Whether a mounted file of the project may become a ConfigMap."""
@@ -258,6 +265,8 @@ class Conversion:
                 mount(target, target, empty, readOnly=volume.get("read_only"))
             elif volume["type"] != "bind":
                 self._note_omitted(name, f"the mount of type {volume['type']} at {target}")
+            elif not self._may_mount(path):
+                self._note_omitted(name, f"the Docker socket {source}")
             elif (
                 self._may_copy(volume)
                 and path.is_relative_to(self._project.directory)
@@ -309,8 +318,7 @@ class Conversion:
         if (volume := self._project.model["volumes"][key]).get("external"):
             self.notes.append(f"create the PersistentVolumeClaim {object_name(volume['name'])}")
             return object_name(volume["name"])
-        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}
-        return self._add("v1", "PersistentVolumeClaim", key, spec=spec)
+        return self._add("v1", "PersistentVolumeClaim", key, spec=claim_spec())
 
     def _file(self, kind: str, key: str, content: bytes) -> str:
         """Add a ConfigMap or Secret with one file, and return its name."""
@@ -367,6 +375,11 @@ class Conversion:
             self.notes.append(f"{name}: for other pods, its hostname {hostname} leads to another service")
         else:
             self._add_alias(name, service, hostname)
+
+
+def claim_spec() -> Data:
+    """The spec of the claim for a volume."""
+    return {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}
 
 
 def has_probe(service: Service) -> bool:

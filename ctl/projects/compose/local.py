@@ -4,15 +4,20 @@ Pure, like the conversion that it extends.
 """
 
 import json
+import os
+from collections.abc import Callable, Mapping
 from ipaddress import ip_address
 from pathlib import Path
+from typing import cast
 
 from control.api.pods.annotations import KEEP_COMPLETED, UNSET_ENV
 from ctl.client.urls.published import HOST_PORTS, is_public, service_name, service_port_name
-from ctl.projects.compose.convert import Conversion, has_probe, object_name
+from ctl.projects.compose.convert import DOCKER_SOCKET, Conversion, has_probe, object_name
 from ctl.projects.compose.model import Mount, Port, Service
-from ctl.projects.compose.project import replicas_of, restart_policy_of
+from ctl.projects.compose.project import Project, replicas_of, restart_policy_of
 from ctl.projects.compose.schema import Data
+from ctl.projects.compose.supported_keys import DEV, REFUSED
+from knarr.linux.architecture import architecture
 
 DOCKER_GRACE_S = 10
 
@@ -20,14 +25,40 @@ DOCKER_GRACE_S = 10
 class LocalConversion(Conversion):
     """The manifests of a project for the cluster on this host. ``ctl dev`` starts them in order."""
 
+    def __init__(self, project: Project) -> None:
+        self._shared_with_engine: set[str] = set()
+        super().__init__(project)
+
+    def differences(self) -> list[str]:
+        """The notes about behavior that the Compose engine would get right."""
+        return [note for note in self.notes if note not in self._shared_with_engine]
+
     def _note_unless_local(self, text: str) -> None:
         """These differences do not exist on this host."""
 
-    def _unsupported(self, service: Service) -> list[str]:
+    def _note_omitted(self, name: str, *settings: str) -> None:
+        super()._note_omitted(name, *settings)
+        if settings and all(setting in REFUSED for setting in settings):
+            self._shared_with_engine.add(self.notes[-1])
+
+    def _unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
+        keys = DEV.unsupported(section, item)
+        if section != "services":
+            return keys
+        service = cast(Service, item)
+        if _is_host_platform(service.get("platform", "")):
+            keys.remove("platform")
         linked = {link.partition(":")[0] for link in service.get("links", ())}
         restarts = any(use.get("restart") for name, use in service.get("depends_on", {}).items() if name not in linked)
-        keys = [key for key in super()._unsupported(service) if key != "restart=on-failure"]
         return [*keys, "depends_on.restart"] if restarts else keys
+
+    def _filter_valid(self, name: str, what: str, values: Data, is_valid: Callable[[str], object]) -> Data:
+        if what == "label":  # an application sees labels only through the Docker socket, which has its own note
+            values = {key: value for key, value in values.items() if is_valid(key)}
+        return super()._filter_valid(name, what, values, is_valid)
+
+    def _may_mount(self, path: Path) -> bool:
+        return super()._may_mount(path) or os.path.exists(path)  # noqa: PTH110 - it raises no PermissionError
 
     def _may_copy(self, mount: Mount) -> bool:
         return bool(mount.get("read_only"))
@@ -47,11 +78,11 @@ class LocalConversion(Conversion):
         if annotations:
             template["metadata"].setdefault("annotations", {}).update(annotations)
         self._publish(name, service, workload)
-        mounts = service.get("volumes", ())
-        binds = [mount["target"] for mount in mounts if mount["type"] == "bind"]
-        for target in (mount["target"] for mount in mounts if mount["type"] == "volume" and not mount.get("source")):
-            if not any(map(Path(target).is_relative_to, binds)):  # an init container fills those
-                self.notes.append(f"{name}: the anonymous volume at {target} does not get the files of the image")
+        for mount in service.get("volumes", ()):
+            if (path := Path(mount.get("source", ""))).name == DOCKER_SOCKET and self._may_mount(path):
+                self.notes.append(f"{name}: the Docker socket {path} does not list pods")
+            elif mount["type"] == "volume" and not mount.get("source") and replicas_of(service) > 1:
+                self.notes.append(lost_data_note(name, mount["target"]))
         for other, use in service.get("depends_on", {}).items():
             dependency = self._project.services.get(other)
             if dependency and use["condition"] == "service_healthy" and not has_probe(dependency):
@@ -71,6 +102,8 @@ class LocalConversion(Conversion):
             if reason := _why_no_host_port(port, service):
                 remedy = f"'ctl url service/{object_name(name)}' prints its address"
                 self.notes.append(f"{name}: port {number} is not opened on this host, because {reason}: {remedy}")
+                if replicas_of(service) > 1 and "-" not in port["published"]:  # a second container could not start
+                    self._shared_with_engine.add(self.notes[-1])
                 continue
             address, protocol = "" if is_public(port) else port["host_ip"], port["protocol"].upper()
             fields = {"containerPort": port["target"], "hostPort": number, "protocol": protocol}
@@ -82,6 +115,15 @@ class LocalConversion(Conversion):
             workload["spec"]["template"]["spec"]["containers"][0]["ports"] = [*host_ports.values()]
             if workload["kind"] == "Deployment":  # the old pod must release its ports first
                 workload["spec"]["strategy"] = {"type": "Recreate"}
+
+
+def lost_data_note(name: str, path: str) -> str:
+    """The warning for a volume without a name in a service with several replicas, which cannot share one claim."""
+    return f"{name}: it has several replicas, so the data in {path} is lost when their pods are replaced"
+
+
+def _is_host_platform(text: str) -> bool:
+    return text.removeprefix("linux/").removesuffix("/v8") in (architecture(), os.uname().machine)
 
 
 def _why_no_host_port(port: Port, service: Service) -> str:

@@ -61,12 +61,8 @@ class Images:
 
     def find(self, name: str) -> Image | None:
         """The image with this name; None if there is none. Raises CtlError if that is not known."""
-        try:
-            response = _call(self._endpoint, "Inspect", pb.InspectRequest(image=name))
-        except CtlError as err:
-            if isinstance(err.__cause__, CallFailed) and err.__cause__.code in _NO_IMAGE:
-                return None
-            raise
+        if (response := inspect_image(self._endpoint, name)) is None:
+            return None
         user = (json.loads(response.config).get("config") or {}).get("User") or ""
         return Image(response.image.id, user, name, not response.image.repo_digests)
 
@@ -114,6 +110,17 @@ class Images:
                     _call(endpoint, "Prune", pb.PruneRequest(images=sorted(self._replaced)))
         with suppress(CtlError):  # the next call tries again
             self._replaced = set(filter(self.find, self._replaced))
+
+
+def inspect_image(endpoint: str, name: str) -> "pb.InspectResponse | None":
+    """The details of an image; None if there is none. Raises CtlError if that is not known."""
+    try:
+        response: pb.InspectResponse = _call(endpoint, "Inspect", pb.InspectRequest(image=name))
+    except CtlError as err:
+        if isinstance(err.__cause__, CallFailed) and err.__cause__.code in _NO_IMAGE:
+            return None
+        raise
+    return response
 
 
 def _address(owner: str) -> str:

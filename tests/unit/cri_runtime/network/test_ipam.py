@@ -71,3 +71,22 @@ def test_owners_and_addresses_stay_one_to_one(steps: list[tuple[str, str]], tmp_
             held[owner] = addresses.allocate(owner)
         assert {o: a for a, o in addresses.owners().items()} == {o: i.ip for o, i in held.items()}
         assert len(set(held.values())) == len(held)
+
+
+def test_a_pod_takes_over_the_free_address_of_its_lineage(tmp_path: Path) -> None:
+    addresses = pool(tmp_path)
+    first = addresses.allocate("a", lineage="default/web")
+    assert addresses.allocate("b", lineage="default/web") != first
+    addresses.release("a")
+    addresses = pool(tmp_path)  # the runtime has restarted
+    assert addresses.allocate("c", lineage="other/web") != first
+    assert addresses.allocate("d", lineage="default/web") == first
+
+
+def test_an_address_leaves_its_lineage_when_another_pod_gets_it(tmp_path: Path) -> None:
+    addresses = pool(tmp_path)
+    first = addresses.allocate("a", lineage="default/web")
+    addresses.release("a")
+    addresses.allocate("b", first.ip)
+    addresses.release("b")
+    assert addresses.allocate("c", lineage="default/web") != first

@@ -8,11 +8,14 @@ import pytest
 from control.api.serialization.documents import from_json
 from ctl.client.urls.model import Url, scheme_of
 from ctl.client.urls.targets import service_targets
+from ctl.dev import continuity
 from ctl.dev.ports import HostPort, withdraw
 from ctl.dev.start_order import find_waiting, has_failed, meets_condition
-from ctl.projects.compose.convert import Conversion
+from ctl.projects.compose.convert import Conversion, validation_errors
+from ctl.projects.compose.fidelity import differences_on_pods
 from ctl.projects.compose.local import LocalConversion
-from ctl.projects.compose.supported_keys import CONVERT, UP, parse_table
+from ctl.projects.compose.supported_keys import DEV, UP, parse_table
+from knarr.linux.architecture import architecture
 from protos.k8s.core_v1_pb2 import Pod
 
 
@@ -59,7 +62,7 @@ def test_each_key_of_up_is_converted_or_named(project):
     loaded = project(Path(__file__).with_name("every_key.yaml").read_text(), {"key": "a"}, {"A": "b"})
     notes = (note.partition("omitted: ")[2] for note in LocalConversion(loaded).notes)
     named = {key.partition("=")[0] for note in notes for key in note.split(", ")}
-    accepted = CONVERT.supported("services").keys()
+    accepted = DEV.supported("services").keys() | {"platform"}  # unless it is another host's
     for key in parse_table(UP.implemented["services"]):
         parents = {".".join(key.split(".")[:length]) for length in range(1, key.count(".") + 2)}
         assert parents & (named | accepted), key
@@ -105,3 +108,66 @@ def test_a_condition_needs_all_replicas():
         [ready, running], 2, "service_healthy"
     )
     assert has_failed([running], {}) and not has_failed([Pod()], {})  # it has been unready since 1970
+
+
+@pytest.mark.parametrize(
+    ("services", "difference"),
+    [
+        ("main_db: {image: a}", "main-db instead of main_db"),
+        ("a: {image: a, user: app}", "user app"),
+        ("a: {image: a, volumes: ['/var/run/docker.sock:/s']}", "Docker socket"),
+        ("a: {image: a, volumes: ['./docker.sock:/s']}", "does not list pods"),
+        ("a: {image: a, extra_hosts: ['host.docker.internal:host-gateway']}", "host.docker.internal"),
+        ("a: {image: a, network_mode: host}", "network_mode"),
+        ("a: {image: a, platform: linux/s390x}", "platform"),
+        ("a: {image: a, scale: 2, volumes: [/data]}", "/data is lost"),
+        ("a: {image: a, scale: 2, ports: ['80-81:80']}", "port 80"),
+        ("a: {image: a, security_opt: [apparmor=mine]}", "apparmor=mine"),
+        ("a: {image: a, networks: [x]}, b: {image: a, networks: [z]}", "across networks"),
+    ],
+)
+def test_what_pods_would_change_is_a_difference(project, services, difference):
+    loaded = project(f"{{services: {{{services}}}, networks: {{x: , z: }}}}", {"docker.sock": ""})
+    assert [difference in text for text in differences_on_pods(loaded)] == [True]
+
+
+def test_what_an_application_cannot_notice_gets_no_warning(project):
+    loaded = project(f"""
+        services:
+          a:
+            image: a
+            platform: linux/{architecture()}
+            logging: {{driver: json-file, options: {{max-size: 5m}}}}
+            labels: {{"routes[0] of a": b}}
+            deploy: {{placement: {{constraints: [node.role == manager]}}}}
+            volumes: [/data, "files:/files"]
+            networks: [x, z]
+          b: {{image: a, networks: [z]}}
+        networks: {{x: , z: {{labels: [a]}}}}
+        volumes: {{files: {{labels: [a]}}}}
+    """)
+    assert LocalConversion(loaded).notes == []
+
+
+def test_replicas_behind_one_port_stay_on_pods_because_containers_cannot_share_it(project):
+    assert differences_on_pods(project("services: {a: {image: a, scale: 2, ports: ['80:80']}}")) == []
+
+
+def test_a_missing_docker_socket_is_not_mounted(project):
+    objects = LocalConversion(project("services: {a: {image: a, volumes: ['/missing/docker.sock:/s']}}")).objects
+    assert "volumes" not in objects["Deployment", "a"]["spec"]["template"]["spec"]
+
+
+def test_each_unnamed_volume_gets_a_claim_unless_it_has_installed_packages(project):
+    mounts = "[/uploads, /app/node_modules, 'a-data:/named', '.:/source']"
+    loaded = project(f"{{services: {{a: {{image: a, tmpfs: /run, volumes: {mounts}}}}}, volumes: {{a-data: }}}}")
+    workload = LocalConversion(loaded).objects["Deployment", "a"]
+    image = {
+        "config": {"Volumes": {path: {} for path in ("data/", "/named", "/source", "/run")}},
+        "history": [{"created_by": text} for text in ("WORKDIR /data", "COPY a ./b # buildkit", "COPY . /source")],
+    }
+    paths = continuity.unnamed_volumes(loaded.services["a"], workload, image)
+    assert paths == ["/data", "/uploads"]
+    assert "a-data" not in [continuity.add_claim(workload, path)["metadata"]["name"] for path in paths]
+    assert validation_errors(workload) == ""
+    assert continuity.hidden_copies(workload, image) == ["/data"]

@@ -1,0 +1,95 @@
+"""Mounts the layers of a container outside of it, to copy files from or to them."""
+
+import os
+import stat
+import tempfile
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from cri_runtime.linux.namespace import unshare
+from knarr.linux.archives import pack, unpack
+from knarr.linux.bulk_sync import sync_tree
+from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC
+from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_mount, open_tree
+from knarr.linux.overlay import mount_layers, mount_overlay
+from knarr.linux.paths import Held, ensure, openat2
+from knarr.linux.trees import remove_tree
+from protos.knarr.pods_pb2 import ContainerLayout
+
+Bind = tuple[str, str, bool]
+"""(source on the host, target in the container, read-only)."""
+_DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
+
+
+@contextmanager
+def mount_root(layout: ContainerLayout, binds: Sequence[Bind] = (), writable: bool = False) -> Iterator[int]:
+    """Mount the layers of a container as one tree, with ``binds`` in it. Raises OSError.
+
+    While the container is running, only a read-only tree without binds may be opened.
+    """
+    with ExitStack() as stack:
+        with ThreadPoolExecutor(1, "root") as thread:  # a dedicated thread, because it unshares its mount namespace
+            root = thread.submit(stack.enter_context, _mount_privately(layout, binds, writable)).result()
+        yield root
+
+
+@contextmanager
+def _mount_privately(layout: ContainerLayout, binds: Sequence[Bind], writable: bool) -> Iterator[int]:
+    """Mount the tree in a private namespace of the calling thread, so it is invisible and a crash leaves no mount."""
+    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(layout.upper_dir).parent))  # overlayfs needs one disk
+    try:
+        unshare(CLONE_NEWNS)
+        mount("", "/", "", MS_REC | MS_PRIVATE)
+        for name in ("work", "root"):
+            (scratch / name).mkdir()
+        if writable or binds:
+            mount_overlay([*layout.lower_dirs], layout.upper_dir, str(scratch / "work"), str(scratch / "root"))
+        else:
+            mount_layers([layout.upper_dir, *layout.lower_dirs], "", str(scratch / "root"))
+        with (
+            Held(os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)),
+            Held(os.open(scratch / "root", _DIRECTORY)) as root,
+        ):
+            for bind in sorted(binds, key=lambda bind: bind[1].count("/")):
+                _bind(root, *bind)
+            if not writable:
+                make_readonly(root)
+            yield root
+    finally:
+        remove_tree(scratch)
+
+
+def _bind(root: int, source: str, target: str, readonly: bool) -> None:
+    with Held(open_tree(source)) as tree:
+        is_file = not stat.S_ISDIR(os.fstat(tree).st_mode)
+        with Held(ensure(root, target, is_file=is_file)) as point:
+            move_mount(tree, point, target)
+        if readonly:
+            make_all_readonly(tree)
+
+
+def fill_volumes(layout: ContainerLayout, volumes: Sequence[tuple[str, str]]) -> None:
+    """Populate new volumes with the image's content, owner and mode at their mount points, durably.
+
+    ``volumes`` holds pairs of (target, host directory). Raises OSError.
+    """
+    with mount_root(layout) as root:
+        for target, source in volumes:
+            _fill(root, target, source)
+    for _, source in volumes:
+        sync_tree(Path(source))
+
+
+def _fill(root: int, target: str, source: str) -> None:
+    try:
+        with Held(openat2(root, target, _DIRECTORY)) as directory:
+            info = os.fstat(directory)
+    except (FileNotFoundError, NotADirectoryError):
+        return
+    with tempfile.TemporaryFile(dir=source) as archive, Held(os.open(source, _DIRECTORY)) as into:
+        archive.writelines(pack(root, f"{target}/.", ""))
+        unpack(into, "/", archive)
+    os.chown(source, info.st_uid, info.st_gid)
+    Path(source).chmod(stat.S_IMODE(info.st_mode))
