@@ -90,3 +90,6 @@ def _container(workload: Data) -> Data:
 def _stop_old_pods_first(workload: Data) -> None:
     if workload["kind"] == "Deployment":
         workload["spec"]["strategy"] = {"type": "Recreate"}
+        pod = workload["spec"]["template"]["spec"]
+        # Without a grace period the API server forgets a pod at once, and the next one starts while it still runs.
+        pod["terminationGracePeriodSeconds"] = max(pod["terminationGracePeriodSeconds"], 1)
