@@ -24,6 +24,7 @@ COMPONENTS = {
     "apiserver": "the Kubernetes API, with an etcd store",
     "scheduler": "assigns pods to nodes",
     "controllers": "runs controllers, such as those of deployments and services",
+    "addons": "load balancers, Ingress status and metrics for Kubernetes' own control plane",
     "kubelet": "runs the pods of a node, with a CRI runtime",
     "hollow": "simulates many nodes whose pods run no containers, for testing the control plane",
 }

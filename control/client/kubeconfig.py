@@ -22,8 +22,9 @@ PATHS = ("certificate-authority", "client-certificate", "client-key", "tokenFile
 
 
 def extension(grpc: str, state_dir: Path) -> list[dict[str, Any]]:
-    """The ``extensions`` that mark an entry as knarr's."""
-    return [{"name": EXTENSION, "extension": {"grpc": grpc, "state-dir": str(state_dir.absolute())}}]
+    """The ``extensions`` that mark an entry as knarr's. ``grpc`` is empty if the cluster has no gRPC API."""
+    fields = {**({"grpc": grpc} if grpc else {}), "state-dir": str(state_dir.absolute())}
+    return [{"name": EXTENSION, "extension": fields}]
 
 
 def mark_of(entry: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -176,7 +176,7 @@ def _certificates_to_rotate(args: argparse.Namespace) -> list[NodeCertificate]:
             "error: --rotate-certificates needs --tls-cert-file, and a client certificate in a file that is named by "
             "--client-certificate or the kubeconfig"
         )
-    hosts = (args.node_name, args.node_ip, "localhost", "127.0.0.1")
+    hosts = (args.node_name, args.node_ip)
     return [
         NodeCertificate(tls.cert, tls.key, nodecertificates.CLIENT),
         NodeCertificate(args.tls_cert_file, args.tls_private_key_file, nodecertificates.SERVING, hosts, args.node_ip),

@@ -222,6 +222,9 @@ def restore(
         cli.echo(f"restored {contents.summary}")
     made = metadata.get("made", "an unknown time")
     cli.echo(f"restored the cluster as of {made}: 'ctl up' starts it, with the node {settings.node_name}")
+    if settings.kubernetes_dir:
+        programs = f"{settings.control_plane.name} from {settings.kubernetes_dir}"
+        cli.echo(f"note: it runs {programs}; 'ctl up --kubernetes' selects other programs", err=True)
     if missing := {path: before for path, before in volumes.paths.items() if not path.exists()}:
         lack = "the backup lacks some volumes" if contents else "a backup has no volumes without --full"
         cli.echo(f"note: {lack}. Their pods start once you copy or create these directories:", err=True)

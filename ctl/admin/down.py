@@ -18,6 +18,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.durations import parse_duration
 from ctl.local.host import cleanup, docker_socket, firewall, processes, supervisor_client, systemd
+from ctl.local.host.clients import client_of
 from ctl.local.host.converge import STOP_GRACE_S, Reporter, converge
 from ctl.local.host.ports import TEARDOWN_DEADLINE_S, check_network
 from ctl.local.host.rootless.namespaces import as_root
@@ -34,7 +35,7 @@ from knarr.stop_plan import TIMEOUT_S
 
 STOP_BEFORE_PODS = ("hollow", "controllers", "scheduler")
 """The kubelets stop before these, so that they do not restart pods."""
-STOP_AFTER_PODS = ("proxy", "apiserver", "store", "registry")
+STOP_AFTER_PODS = ("proxy", "addons", "apiserver", "store", "registry")
 """Pods may need these while they terminate. The runtimes stop last, because they remove the pods."""
 DELETE_HOLLOW_TIMEOUT_S = 120.0
 
@@ -381,14 +382,11 @@ def purge_state(layout: Layout) -> list[str]:
 async def delete_hollow_nodes(cluster: LocalCluster) -> None:
     """Delete the objects of all hollow nodes. If the API server is down they remain, and later count as lost."""
     from control.api.cluster.nodes import HOLLOW
-    from control.client import Client as ClusterClient
     from control.client import errors
     from protos.k8s import core_v1_pb2 as core
 
     try:
-        async with ClusterClient(
-            cluster.settings.address("apiserver"), tls=cluster.layout.admin_tls(), timeout_s=DELETE_HOLLOW_TIMEOUT_S
-        ) as client:
+        async with client_of(cluster, timeout_s=DELETE_HOLLOW_TIMEOUT_S) as client:
             await client.delete_collection(core.Node, label_selector=HOLLOW)
     except (errors.ApiError, OSError):
         return

@@ -49,7 +49,7 @@ def _cluster_variables(layout: Layout) -> dict[str, str]:
         "ETCDCTL_KEY": str(access.key) if access else "",
         "CONTAINER_RUNTIME_ENDPOINT": settings.runtime or layout.runtime_endpoint,
         "IMAGE_SERVICE_ENDPOINT": settings.runtime or layout.runtime_endpoint,
-        "KNARR_SERVER": settings.address("apiserver"),
+        "KNARR_SERVER": settings.api_server,
         "KNARR_CA": str(tls.ca),
         "KNARR_CERT": str(tls.cert),
         "KNARR_KEY": str(tls.key),

@@ -27,6 +27,7 @@ from ctl.local.membership.discovery import DiscoveredCluster, Refused
 from ctl.local.state.addresses import interface_of, reachable, source_for
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING, components
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.errors import LocalClusterError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
@@ -104,6 +105,8 @@ def join(
         raise LocalClusterError(
             "this host can join a cluster that does not run knarr only as a node: omit --control-plane"
         )
+    if control_plane:
+        settings.control_plane.require(Feature.REPLICAS)
     if runtime := external_runtime.choose_runtime(layout, context.runtime_flag):
         external_runtime.check(runtime)
         settings = replace(settings, runtime=runtime)
@@ -242,7 +245,7 @@ def _get_certificates(local: LocalCluster, cluster: DiscoveredCluster, published
             _write_pair(layout, SERVING, keys[SERVING], served)
             _write(layout, "ca.crt", cluster.ca + served)  # commands on this host verify the kubelet's certificate
             return
-        hosts = (node.name, node.ip, "localhost", "127.0.0.1")
+        hosts = (node.name, node.ip)
         served = discovery.certificate(api, nodecertificates.SERVING, keys[SERVING], node.name, hosts)
         _write_pair(layout, SERVING, keys[SERVING], served)
     except OSError as err:

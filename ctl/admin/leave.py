@@ -25,6 +25,7 @@ from ctl.local.host.rootless.namespaces import as_root
 from ctl.local.membership import controlplane
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import kubelet
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import Node, nodes
@@ -122,7 +123,8 @@ async def _claims(context: Context, node: str) -> dict[str, str]:
     """The claims that have local volumes on a node, by volume path. Empty if the cluster does not respond."""
     try:
         async with asyncio.timeout(CLAIM_LOOKUP_S), context.client() as client:
-            volumes = (await client.list(core.PersistentVolume, field_selector=f"{claims.NODE_FIELD}={node}")).items
+            selector = "" if client.is_http else f"{claims.NODE_FIELD}={node}"  # Kubernetes lacks this field
+            volumes = (await client.list(core.PersistentVolume, field_selector=selector)).items
     except (errors.ApiError, TimeoutError):
         return {}
     return {
@@ -137,14 +139,14 @@ async def _drain_and_delete(context: Context, settings: Settings) -> bool:
 
     A node of this name at another address is kept. It belongs to the host that has replaced this one.
     """
-    is_deleted = True
+    is_deleted, may_delete = True, settings.control_plane.offers(Feature.NODE_DEPARTURE)
     async with context.client() as client:
         for node in nodes(settings):
             with suppress(errors.NotFound):
                 if host_address(await client.get(core.Node, node.name)) in ("", *settings.addresses):
                     await force_drain(client, node.name)
                     await _stop_kubelet(LocalCluster(context.layout, settings), node)
-                    is_deleted &= not settings.is_guest and await _delete_node(client, node.name)
+                    is_deleted &= may_delete and await _delete_node(client, node.name)
     return is_deleted
 
 

@@ -23,6 +23,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.losses import loss_warnings
 from ctl.local.state.resolution import resolve_settings
+from ctl.local.upstream import choice
 
 
 def start(layout: Layout) -> None:
@@ -37,9 +38,8 @@ def start(layout: Layout) -> None:
         if IS_USER_UNIT or (_is_supervisor_alive() and not supervisor_client.history(layout)):
             for warning in loss_warnings(layout):
                 print(warning)
-            bring_up(
-                LocalCluster(layout, http_api.decide(LocalCluster(layout, resolve_settings(layout)), None)[0]), print
-            )
+            settings = resolve_settings(layout, **choice.choose(layout, {}))
+            bring_up(LocalCluster(layout, http_api.decide(LocalCluster(layout, settings), None)[0]), print)
 
 
 def stop(layout: Layout) -> None:

@@ -25,6 +25,7 @@ from ctl.local.membership import overview
 from ctl.local.state.addresses import is_local
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, Probe, components
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
 
@@ -62,6 +63,8 @@ def status(context: Context) -> None:
             rows[:0] = [asyncio.run(_etcd_row(cluster))] if settings.store else []
             rows[:0] = [_external_runtime_row(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
+        if settings.kubernetes_dir:
+            cli.echo(f"\nThe control plane is {settings.control_plane.name} ({settings.kubernetes_dir}).")
         if ("proxy", "Healthy") in [row[:2] for row in rows]:
             for conflict in (*conflicts, *(service_conflicts(settings) or ())):
                 cli.echo(f"warning: {conflict.message}\n  {conflict.remedy}", err=True)
@@ -82,9 +85,14 @@ async def machines(layout: Layout) -> list[overview.Machine]:
     settings = read_settings(layout)
     cluster = LocalCluster(layout, settings)
     servers = api_servers(cluster)
-    members = await asyncio.gather(*(_member(layout, server) for server in servers))
-    working = [server for server, member in zip(servers, members, strict=True) if member and member.leader]
-    nodes = await _nodes(cluster, working)
+    if settings.control_plane.offers(Feature.GRPC):
+        members = await asyncio.gather(*(_member(layout, server) for server in servers))
+        working = [server for server, member in zip(servers, members, strict=True) if member and member.leader]
+        nodes = await _nodes(cluster, working)
+    else:
+        nodes = await _nodes(cluster, [])
+        responding = overview.Member(id=0, leader=1, term=0, applied_index=0, is_reported=False)
+        members = [None if nodes is None else responding for _ in servers]
     hosts = [server.rpartition(":")[0].strip("[]") for server in servers]
     names = await _names(cluster) if {*hosts} - {host_address(node) for node in nodes or ()} else {}
     return overview.machines(nodes, dict(zip(hosts, members, strict=True)), names)

@@ -17,6 +17,7 @@ from ctl.lib.parsing.durations import parse_duration
 from ctl.lib.printing.table import render
 from ctl.local.membership.cluster_info import objects
 from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.settings import Settings, read_settings
 from protos.k8s import core_v1_pb2 as core
 
@@ -48,6 +49,8 @@ async def create(
     settings = read_settings(context.layout)
     if settings.joined:
         raise CtlError(f"this host is not a control plane: create the token on the host of {settings.joined}")
+    if control_plane:
+        settings.control_plane.require(Feature.REPLICAS)
     if not settings.rest:
         raise CtlError("hosts join over the Kubernetes HTTP API, which is disabled: enable it with 'ctl up --rest'")
     if settings.node_ip.startswith("127."):

@@ -4,10 +4,10 @@ import asyncio
 import json
 import os
 import time
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import replace
-from functools import partial
+from functools import partial, wraps
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,7 +17,7 @@ from control.client.kubeconfig import extension
 from ctl.admin import address_change
 from ctl.admin.certificate_renewal import renew_logins
 from ctl.admin.doctor import note_logout, warn
-from ctl.admin.down import finish_interrupted_stop
+from ctl.admin.down import bring_down, finish_interrupted_stop
 from ctl.client import cluster_kubeconfig
 from ctl.client.config import merge_config, render_config
 from ctl.client.context import Context, is_listening
@@ -56,6 +56,7 @@ from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.pki import ensure_key, ensure_pki, protect
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import flags, write_settings
+from ctl.local.upstream import choice
 from knarr.files import replace_file
 from knarr.linux.privileges import NO_CONTAINERS
 from knarr.tasks import expected_errors
@@ -64,6 +65,16 @@ from raftstore.errors import EtcdError
 if TYPE_CHECKING:
     from control.client import Client
     from protos.k8s import core_v1_pb2 as core
+
+
+def _choose_control_plane(command: Callable[..., None]) -> Callable[..., None]:
+    """Resolve ``--kubernetes`` before entering a rootless cluster's namespaces: a download needs the host's network."""
+
+    @wraps(command)
+    def run(context: Context, **requested: Any) -> None:
+        command(context, **choice.choose(context.layout, requested))
+
+    return run
 
 
 @cli.command()
@@ -79,6 +90,7 @@ if TYPE_CHECKING:
 @etcd.options
 @cluster_kubeconfig.options
 @flags("restart")
+@_choose_control_plane
 @as_root("ctl up", begins=True)
 @spinner("Starting the cluster")
 def up(
@@ -129,7 +141,7 @@ def up(
         with upgrade_notes.report_after(layout, cli.echo), configure_boot(layout, at_boot):
             if files and find(api := apiserver(cluster), layout):  # it has read the old ones
                 asyncio.run(restart_components(cluster, [api], cli.echo))
-            changed = bring_up(cluster, cli.echo)
+            changed = _start_upstream(cluster) if settings.kubernetes_dir else bring_up(cluster, cli.echo)
         if requested["lan"] is not None and not settings.joined:
             asyncio.run(address_change.publish_lan_range(cluster))
     try:
@@ -148,6 +160,20 @@ def up(
         cli.echo(line)
 
 
+def _start_upstream(cluster: LocalCluster) -> bool:
+    """Like ``bring_up``, for programs that may refuse the user's flags only after other components have started."""
+    layout = cluster.layout
+    was_down = not any(find(component, layout) for component in components(cluster)) and not layout.run.exists()
+    with choice.saved_on_success(layout):
+        try:
+            return bring_up(cluster, cli.echo)
+        except LocalClusterError:
+            if was_down and layout.run.exists():
+                with suppress(LocalClusterError):
+                    bring_down(layout, lambda line: None)
+            raise
+
+
 def _print_summary(cluster: LocalCluster, duration_s: float) -> None:
     names = ", ".join(node.name for node in nodes(cluster.settings))
     ready = f"node {names} is Ready" if cluster.settings.nodes == 1 else f"nodes {names} are Ready"
@@ -155,6 +181,8 @@ def _print_summary(cluster: LocalCluster, duration_s: float) -> None:
         ready = "the API is ready"
         cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
     cli.echo(f"up in {duration_s:.1f} s; {ready}")
+    if cluster.settings.kubernetes_dir:
+        cli.echo(f"server {cluster.settings.control_plane.name} ({cluster.settings.kubernetes_dir})")
     cli.echo(f"logs   {cluster.layout.logs}/COMPONENT.log")
     cli.echo(f"config {cluster.layout.config} (ctl finds it automatically)")
     cli.echo('tools  eval "$(ctl env)" points docker, kubectl and etcdctl at this cluster')
@@ -260,7 +288,7 @@ def _ensure_keys(cluster: LocalCluster, report: Reporter, overdue: Set[Path], is
     if settings.wireguard:
         wireguard.ensure_key(layout.wireguard_key)
     if settings.tokens:
-        ensure_key(layout.signing_key)
+        ensure_key(layout.signing_key, is_rsa=settings.control_plane.is_upstream)  # as with kubeadm
     if settings.encrypt is not None and is_starting:  # a running apiserver keeps the order that it has read
         write_encryption(layout.encryption, settings.encrypt)
 
@@ -292,9 +320,9 @@ def write_configs(cluster: LocalCluster) -> None:
     Also write kubectl's config if the HTTP API is served.
     """
     layout, settings = cluster.layout, cluster.settings
-    _write_config(layout, layout.config, settings.address("apiserver"))
+    _write_config(layout, layout.config, settings.api_server)
     if settings.rest:
-        extensions = extension(settings.address("apiserver"), layout.state_dir)
+        extensions = extension(settings.grpc_server, layout.state_dir)
         _write_config(layout, layout.kubeconfig, f"https://{settings.address('rest')}", extensions)
     elif settings.is_guest:
         _write_config(layout, layout.kubeconfig, settings.joined)
@@ -336,8 +364,16 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
             await members.announce(cluster)
         if settings.is_founding_host:
             await _publish_registry(cluster, report)
+        if settings.kubernetes_dir:
+            from ctl.local.upstream import bootstrap
+
+            await bootstrap.finish(cluster, report)
 
     async def start_remaining(started: Sequence[str]) -> None:
+        if settings.kubernetes_dir:
+            from ctl.local.upstream import bootstrap
+
+            await bootstrap.install(cluster, report)
         is_new = settings.has_members and await members.reconcile_own_member(cluster, report)
         if several and started:  # a node may have missed new images: copy them before its kubelet starts pods
             runtimes = [node.files(layout).runtime_endpoint for node in all_nodes]
@@ -360,6 +396,8 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
             report(f"warning: {err}")
     first = [runtime(cluster, node) for node in all_nodes] if several else []
     first += [store(cluster)] if settings.has_members else []  # the API server needs a member that may vote
+    if settings.kubernetes_dir:  # the other components need the roles that are created in between
+        first += [component for component in components(cluster) if component.name in ("store", "apiserver")]
     if first:
         await converge(layout, first, report, start_remaining, supervisor_client.launch_when_ready)
     else:

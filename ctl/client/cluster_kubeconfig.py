@@ -294,7 +294,7 @@ def _merge_other_files(file: File) -> Config:
 def _build_entries(cluster: LocalCluster, tls: TLS) -> dict[str, Config]:
     """The entries for cluster, user and context. They contain the keys, since only root can read the key files."""
     ca, cert, key = (base64.b64encode(path.read_bytes()).decode() for path in (tls.ca, tls.cert, tls.key))
-    mark = {"extensions": extension(cluster.settings.address("apiserver"), cluster.layout.state_dir)}
+    mark = {"extensions": extension(cluster.settings.grpc_server, cluster.layout.state_dir)}
     server = f"https://{cluster.settings.address('rest')}"
     return {
         "clusters": {"certificate-authority-data": ca, **mark, "server": server},

@@ -6,23 +6,16 @@ Source: Kubernetes' reference "Using RBAC Authorization", default roles and role
 from collections.abc import Iterator
 
 from control.api import meta
-from control.api.gateway import names as gateway
+from control.api.security import component_roles
+from control.api.security.component_roles import EVENTS, GROUP, READ, rule
 from control.api.security.nodecertificates import GROUP as NODES
 from control.apiserver.auth import issuer
 from control.apiserver.identity import AUTHENTICATED, MASTERS, PROXY, UNAUTHENTICATED
 from protos.k8s import rbac_v1_pb2 as rbac
 
-GROUP = "rbac.authorization.k8s.io"
 AUTOUPDATE = "rbac.authorization.kubernetes.io/autoupdate"
 """Annotation of a built-in role. With "false", a server that starts does not restore missing rules."""
-READ, WRITE = "get list watch", "create delete deletecollection patch update"
-
-
-def rule(verbs: str, group: str, resources: str, names: str = "") -> rbac.PolicyRule:
-    """Build a rule from space-separated lists."""
-    return rbac.PolicyRule(
-        verbs=verbs.split(), apiGroups=[group], resources=resources.split(), resourceNames=names.split()
-    )
+WRITE = "create delete deletecollection patch update"
 
 
 def _paths(paths: str) -> rbac.PolicyRule:
@@ -33,7 +26,6 @@ def _with_status(plurals: str) -> str:
     return " ".join(f"{plural} {plural}/status" for plural in plurals.split())
 
 
-EVENTS = rbac.PolicyRule(verbs=["create", "patch", "update"], apiGroups=["", "events.k8s.io"], resources=["events"])
 REVIEWS = (
     rule("create", "authentication.k8s.io", "tokenreviews"),
     rule("create", "authorization.k8s.io", "subjectaccessreviews"),
@@ -142,23 +134,8 @@ ROLES: dict[str, tuple[rbac.PolicyRule, ...]] = {
     "system:heapster": (rule(READ, "", "events namespaces nodes pods"), rule(READ, "extensions", "deployments")),
     "system:kube-dns": (rule("list watch", "", "endpoints services"),),
     "system:kube-aggregator": (rule(READ, "", "endpoints services"),),
-    "knarr:proxy": (
-        EVENTS,
-        rule(READ, "", "endpoints nodes services"),
-        rule(READ, "discovery.k8s.io", "endpointslices"),
-        rule(READ, "networking.k8s.io", "ingressclasses ingresses networkpolicies"),
-        rule(READ, gateway.GROUP, " ".join(resource.partition(".")[0] for resource in gateway.RESOURCES)),
-        rule(READ, "apiextensions.k8s.io", "customresourcedefinitions", " ".join(gateway.RESOURCES)),
-    ),
-    "knarr:hollow-nodes": (
-        rule(f"{READ} delete", "", "pods"),
-        rule("create update patch", "", "nodes nodes/status pods/status"),
-        rule("get create update", "coordination.k8s.io", "leases"),
-        rule("get", "node.k8s.io", "runtimeclasses"),
-        rule("list watch", "", "persistentvolumeclaims"),
-        rule("list watch create delete", "", "persistentvolumes"),
-        rule("get", "storage.k8s.io", "storageclasses"),
-    ),
+    "knarr:proxy": component_roles.PROXY,
+    "knarr:hollow-nodes": component_roles.HOLLOW_NODES,
 }
 
 USERS = {

@@ -15,9 +15,10 @@ from control.api.gateway.gateways import certificate_secrets, resolve_gateways, 
 from control.api.kinds import by_name
 from control.api.networking import ingress
 from control.api.pods import references
+from control.api.security.component_roles import EVENTS, READ, rule
 from control.api.storage import claims
 from control.apiserver.auth import rbac
-from control.apiserver.auth.default_roles import EVENTS, READ, REVIEWS, rule
+from control.apiserver.auth.default_roles import REVIEWS
 from control.apiserver.requests.request import Attributes
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of, prefix_of

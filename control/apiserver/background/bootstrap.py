@@ -4,10 +4,9 @@ import asyncio
 import logging
 
 from control.api import errors
+from control.api.cluster import default_objects
 from control.api.meta import ApiObject
-from control.api.networking import ingress
 from control.api.pods import priorities
-from control.api.storage.claims import DEFAULT_CLASS, NODE_DISK
 from control.apiserver.admission.admission import PERMANENT
 from control.apiserver.auth import default_roles
 from control.apiserver.auth.rbac import CLUSTER_ROLES
@@ -18,9 +17,7 @@ from control.apiserver.requests import default_flows
 from protos.k8s.core_v1_pb2 import Namespace, Service
 from protos.k8s.flowcontrol_v1_pb2 import FlowSchema, PriorityLevelConfiguration
 from protos.k8s.meta_v1_pb2 import ObjectMeta
-from protos.k8s.networking_v1_pb2 import IngressClass
 from protos.k8s.scheduling_v1_pb2 import PriorityClass
-from protos.k8s.storage_v1_pb2 import StorageClass
 
 log = logging.getLogger(__name__)
 
@@ -42,8 +39,8 @@ async def bootstrap(
         namespace.metadata.name = name
         await _ensure(registry, namespace)
     if not is_standalone:
-        await _ensure(registry, _storage_class())
-        await _ensure(registry, _ingress_class())
+        await _ensure(registry, default_objects.storage_class())
+        await _ensure(registry, default_objects.ingress_class())
     await asyncio.gather(*(_ensure(registry, role) for role in default_roles.built_in()))
     for name in default_roles.ROLES:
         await registry.change(CLUSTER_ROLES, "", name, default_roles.reconcile_role, WriteOptions())
@@ -58,7 +55,7 @@ async def bootstrap(
         await registry.patch(SERVICES, "default", "kubernetes", "json", target)
     if not is_standalone and registry.allocator.network.num_addresses > DNS_NUMBER + 1:
         try:
-            await _ensure(registry, _dns(str(registry.allocator.network[DNS_NUMBER])))
+            await _ensure(registry, default_objects.dns_service(str(registry.allocator.network[DNS_NUMBER])))
         except errors.Invalid as err:  # an older cluster, where another service may have the address
             log.warning("cannot create the service of the cluster DNS", extra={"cause": err.message})
 
@@ -79,30 +76,3 @@ def _kubernetes(ip: str, port: int) -> Service:
     entry = service.spec.ports.add(name="https", port=SECURE_PORT, protocol="TCP")
     entry.targetPort.intVal = port
     return service
-
-
-def _dns(ip: str) -> Service:
-    """The service of the cluster DNS. It has no selector, because every node's proxy serves DNS at its address."""
-    service = Service()
-    service.metadata.name, service.metadata.namespace = "kube-dns", "kube-system"
-    service.metadata.labels.update({"k8s-app": "kube-dns", "kubernetes.io/name": "CoreDNS"})
-    service.spec.clusterIP = ip
-    for name, protocol in (("dns", "UDP"), ("dns-tcp", "TCP")):
-        service.spec.ports.add(name=name, port=53, protocol=protocol)
-    return service
-
-
-def _storage_class() -> StorageClass:
-    """The default storage class: volumes on the disk of the node where the claim's first pod runs."""
-    standard = StorageClass(provisioner=NODE_DISK, reclaimPolicy="Delete", volumeBindingMode="WaitForFirstConsumer")
-    standard.metadata.name = "standard"
-    standard.metadata.annotations[DEFAULT_CLASS] = "true"
-    return standard
-
-
-def _ingress_class() -> IngressClass:
-    """The default ingress class, which the proxies serve."""
-    annotations = {ingress.DEFAULT_CLASS: "true"}
-    return IngressClass(
-        metadata=ObjectMeta(name=ingress.CLASS, annotations=annotations), spec={"controller": ingress.CONTROLLER}
-    )

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from fractions import Fraction
 from typing import Any
 
@@ -11,10 +11,11 @@ from control.api import errors
 from control.api.cluster.nodes import HOLLOW
 from control.api.formats.quantity import format_value
 from control.api.kind import Kind
+from control.apiserver.kubelets import Kubelet
 from control.apiserver.nodes.relay import NODES, PODS, NodeRelay
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of
-from protos.k8s.core_v1_pb2 import Node
+from protos.k8s.core_v1_pb2 import Node, Pod
 from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
 from protos.k8s.resource_pb2 import Quantity
 from protos.knarr import node_pb2 as pb
@@ -27,11 +28,17 @@ would make that interval too short to be meaningful."""
 TIMEOUT_S = 5.0
 
 
-class Usage:
+class UsageCollector:
     """Queries all nodes concurrently and caches their responses for ``INTERVAL_S``."""
 
-    def __init__(self, feed: Feed, relay: NodeRelay) -> None:
-        self._feed, self._relay = feed, relay
+    def __init__(
+        self,
+        nodes: Callable[[], Iterable[Node]],
+        pod_of: Callable[[str, str], Pod | None],
+        kubelet_of: Callable[[Node], Kubelet],
+    ) -> None:
+        """``pod_of`` takes a namespace and a name."""
+        self._nodes, self._pod_of, self._kubelet_of = nodes, pod_of, kubelet_of
         self._responses: dict[str, pb.StatsResponse] = {}
         self._fetched_at = -INTERVAL_S
         self._fetch_lock = asyncio.Lock()
@@ -40,29 +47,44 @@ class Usage:
         """All NodeMetrics or PodMetrics. A node that does not respond is omitted, with its pods."""
         async with self._fetch_lock:
             if time.monotonic() - self._fetched_at >= INTERVAL_S:
-                all_nodes = (item.obj for item in self._feed.cache(NODES).items(NODES.registry_prefix))
-                nodes = [node for node in all_nodes if HOLLOW not in node.metadata.labels]
+                nodes = [node for node in self._nodes() if HOLLOW not in node.metadata.labels]
                 responses = await asyncio.gather(*(self._fetch(node) for node in nodes))
                 names = (node.metadata.name for node in nodes)
                 self._responses = {name: response for name, response in zip(names, responses, strict=True) if response}
                 self._fetched_at = time.monotonic()
         if kind.kind == "NodeMetrics":
-            return [node_metrics(name, response.node) for name, response in self._responses.items()]
+            return [self._node_metrics(node) for node in self._nodes() if node.metadata.name in self._responses]
         return [self._pod_metrics(pod) for response in self._responses.values() for pod in response.pods]
 
     async def _fetch(self, node: Node) -> pb.StatsResponse | None:
         try:
-            return await self._relay.kubelet_of(node).stats(TIMEOUT_S)
+            return await self._kubelet_of(node).stats(TIMEOUT_S)
         except errors.ApiError as err:
             log.info("node does not report its usage", extra={"node": node.metadata.name, "cause": err.message})
             return None
 
+    def _node_metrics(self, node: Node) -> NodeMetrics:
+        metrics = node_metrics(node.metadata.name, self._responses[node.metadata.name].node)
+        metrics.metadata.labels.update(node.metadata.labels)
+        return metrics
+
     def _pod_metrics(self, stats: pb.PodStats) -> PodMetrics:
         """The metrics of a pod, with the pod's labels, which selectors need."""
         metrics = pod_metrics(stats)
-        if pod := self._feed.cache(PODS).get(key_of(PODS, stats.namespace, stats.name)):
+        if pod := self._pod_of(stats.namespace, stats.name):
             metrics.metadata.labels.update(pod.metadata.labels)
         return metrics
+
+
+class Usage(UsageCollector):
+    """The collector of the API server, which finds nodes and pods in its watch caches."""
+
+    def __init__(self, feed: Feed, relay: NodeRelay) -> None:
+        super().__init__(
+            lambda: [item.obj for item in feed.cache(NODES).items(NODES.registry_prefix)],
+            lambda namespace, name: feed.cache(PODS).get(key_of(PODS, namespace, name)),
+            relay.kubelet_of,
+        )
 
 
 def node_metrics(name: str, usage: pb.Usage) -> NodeMetrics:

@@ -21,12 +21,14 @@ from typing import Any, get_type_hints
 from control.api.formats.times import format_seconds
 from ctl.local.membership.join_bundle import CA_FILES, read_files
 from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.errors import LocalClusterError, NotWritable
 from ctl.local.state.options import BACKUPS
 from ctl.local.state.resolution import check
 from ctl.local.state.settings import Settings, settings_for
 
-FORMAT = 1
+FORMAT = 2
+"""Format 2 has the objects of Kubernetes' API server. Other backups keep format 1, which earlier releases restore."""
 METADATA, KEYS, STORE = "backup.json", "pki/", "store"
 _MEMBER = re.compile(rf"{re.escape(METADATA)}|{STORE}|{KEYS}\w[\w.-]{{0,99}}", re.ASCII)
 
@@ -34,7 +36,7 @@ _MEMBER = re.compile(rf"{re.escape(METADATA)}|{STORE}|{KEYS}\w[\w.-]{{0,99}}", r
 def pack(file: Path, cluster: LocalCluster, snapshot: Path) -> None:
     """Write a backup with the store's ``snapshot``. Raises OSError."""
     metadata = {
-        "format": FORMAT,
+        "format": FORMAT if cluster.settings.control_plane.is_upstream else 1,
         "version": version("knarr"),
         "made": format_seconds(int(time.time())),
         "settings": settings_for(BACKUPS, asdict(cluster.settings)),
@@ -133,6 +135,7 @@ def saved_settings(metadata: Mapping[str, Any]) -> dict[str, Any]:
 def settings_of(metadata: Mapping[str, Any], node_ip: str, port_offset: int) -> Settings:
     """The settings of the restored cluster on this host. Pure. Raises LocalClusterError."""
     settings = Settings(**saved_settings(metadata), node_ip=node_ip, port_offset=port_offset, restored=True)
-    if settings.rest:  # otherwise no other host can join, and the store needs no address that they reach
+    # The store needs an address that other hosts reach only if control planes can join.
+    if settings.rest and settings.control_plane.offers(Feature.REPLICAS):
         settings = replace(settings, members=f"{settings.node_name}=https://{settings.at(node_ip, 'store-peer')}")
     return check(settings)

@@ -14,7 +14,7 @@ from ctl.local.host.health import CHECK_TIMEOUT_S
 from ctl.local.state import pki
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING, Component
-from ctl.local.state.layout import PEER, STORE_CA, STORE_CLIENT, Layout
+from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 
 OVERDUE_S = pki.RENEW_BEFORE.total_seconds() - 86400
@@ -27,8 +27,9 @@ def files_in_use(cluster: LocalCluster) -> list[Path]:
     if settings.joined:
         names = ["ca", nodes(settings)[0].kubelet, SERVING]
     else:
-        names = ["ca", *(identity.name for identity in pki.identities(settings))]
-        names += [] if settings.store else [STORE_CA, PEER, STORE_CLIENT]
+        names = []
+        for authority, signed in pki.authorities(settings).items():
+            names += [authority, *(identity.name for identity in signed)]
     engine_names = ("ca", "server", "client") if settings.docker_tcp else ()
     return [
         *(cluster.layout.pki / f"{name}.crt" for name in names),

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.layout import STORE_CLIENT, Layout
 from ctl.local.state.settings import PORTS, store_of
 
@@ -19,11 +20,11 @@ def client_of(cluster: LocalCluster, **options: Any) -> "Client":
     from control.client import Client
 
     settings = cluster.settings
-    if settings.is_guest:
+    if not settings.control_plane.offers(Feature.GRPC):
         from control.client.http.login import Login
 
         tls = cluster.layout.admin_tls()
-        return Client("", login=Login(settings.joined, ca=tls.ca, cert=tls.cert, key=tls.key), **options)
+        return Client("", login=Login(settings.api_server, ca=tls.ca, cert=tls.cert, key=tls.key), **options)
     more = cluster.layout.servers if settings.joined else None
     return Client(settings.address("apiserver"), tls=cluster.layout.admin_tls(), more_servers=more, **options)
 

@@ -11,6 +11,7 @@ from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, audit_policy_file, components
 from ctl.local.state.errors import ComponentFailed, LocalClusterError, NotWritable
+from ctl.local.state.kubeconfigs import write_kubeconfigs
 from ctl.local.state.layout import Layout
 from ctl.local.state.mirror import write_registries
 from ctl.local.state.nodes import nodes
@@ -45,6 +46,8 @@ def prepare(cluster: LocalCluster) -> None:
         reserve(settings.bridge, layout.settings)
         write_registries(cluster)
         docker_socket.prepare(cluster)
+        if settings.kubernetes_version:
+            write_kubeconfigs(cluster)
         if settings.audit:
             from control.api.security import (
                 auditpolicy,  # imported late: commands that only start the runtime load no API types

@@ -26,8 +26,8 @@ SERVING = health_pb2.HealthCheckResponse.SERVING
 
 async def wait_until_healthy(component: Component, layout: Layout) -> None:
     """Return when ``component`` reports that it is serving. The caller sets the deadline."""
-    if component.probe is Probe.HTTP:
-        while not await _http_ok(component.address):  # noqa: ASYNC110 - another process's readiness has no Event
+    if component.probe in (Probe.HTTP, Probe.HTTPS):
+        while not await _http_ok(component, layout, CHECK_TIMEOUT_S):  # noqa: ASYNC110 - it is another process
             await asyncio.sleep(RETRY_S)
         return
     await _wait_while_refused(component.address)
@@ -65,8 +65,8 @@ async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
 
 async def is_healthy(component: Component, layout: Layout, timeout_s: float = CHECK_TIMEOUT_S) -> bool:
     """Whether ``component`` is serving now."""
-    if component.probe is Probe.HTTP:
-        return await _http_ok(component.address)
+    if component.probe in (Probe.HTTP, Probe.HTTPS):
+        return await _http_ok(component, layout, timeout_s)
     async with open_channel(component.address, _tls(component, layout)) as channel:
         try:
             stub = health_pb2_grpc.HealthStub(channel)
@@ -90,16 +90,18 @@ def _tls(component: Component, layout: Layout) -> TLS | None:
     return layout.admin_tls() if component.probe is Probe.GRPC_TLS else None
 
 
-async def _http_ok(address: str) -> bool:
-    host, _, port = address.rpartition(":")
-    try:
-        reader, writer = await asyncio.open_connection(host, int(port))
-    except OSError:
-        return False
-    try:
-        writer.write(f"GET /v2/ HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode())
-        return b" 200 " in await reader.readline()
-    except OSError:
-        return False
-    finally:
-        writer.close()
+async def _http_ok(component: Component, layout: Layout, timeout_s: float) -> bool:
+    host, _, port = component.address.rpartition(":")
+    path = component.health_path if component.probe is Probe.HTTPS else "/v2/"
+    with suppress(OSError):  # including the timeout
+        async with asyncio.timeout(timeout_s):
+            reader, writer = await asyncio.open_connection(host, int(port))
+            try:
+                if component.probe is Probe.HTTPS:
+                    context = layout.tls(component.health_client).client_context(["http/1.1"])
+                    await writer.start_tls(context, server_hostname=host)
+                writer.write(f"GET {path} HTTP/1.1\r\nHost: {component.address}\r\nConnection: close\r\n\r\n".encode())
+                return b" 200 " in await reader.readline()
+            finally:
+                writer.transport.abort()  # closing TLS would wait for the peer, and could outlive the event loop
+    return False

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import sys
 import time
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
@@ -47,6 +48,9 @@ def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Compon
         if (process := processes.find(component, layout)) is None:
             continue
         argv, started_at = processes.command_line(process.pid), time.time() - process.uptime_s()
+        if component.argv[0] != sys.executable:  # one of Kubernetes' programs, which knarr's code does not affect
+            old += [component] if changed_flags(component, process) else []
+            continue
         is_elsewhere = argv[:1] != component.argv[:1] or processes.variable(process.pid, "PYTHONPATH") != path
         if is_elsewhere or started_at < changed_at or changed_flags(component, process):
             old.append(component)

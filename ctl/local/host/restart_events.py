@@ -37,7 +37,7 @@ async def record_events(layout: Layout, messages: Sequence[str]) -> None:
     """Record an event for each message, once the apiserver is healthy. Raises TimeoutError, errors.ApiError."""
     cluster = LocalCluster.load(layout)
     async with asyncio.timeout(DEADLINE_S):
-        if not cluster.settings.is_guest:
+        if not (cluster.settings.joined and cluster.settings.control_plane.is_upstream):
             await wait_until_healthy(apiserver(cluster), layout)
         async with client_of(cluster) as client:
             for message in messages:

@@ -35,6 +35,7 @@ MODULES = {
     "apiserver": ("control.apiserver.main", "control.apiserver.rest.gateway"),
     "scheduler": ("control.scheduler.main",),
     "controllers": ("control.controllers.main",),
+    "addons": ("control.addons.main",),
     "kubelet": ("control.kubelet.main",),
     "hollow": ("control.hollow.main",),
     "raftstore": ("raftstore.server.serve",),
@@ -77,15 +78,23 @@ def part_of(component: Component, layout: Layout, environment: Mapping[str, str]
     return {
         "name": component.name,
         "argv": list(component.argv),
-        "env": dict(environment),
+        "env": with_no_proxy(environment, component.no_proxy),
         "log": str(layout.log(component.name)),
         "pid_file": str(layout.pid_file(component.name)),
         "address": component.address,
         "probe": "http" if component.probe is Probe.HTTP else "grpc",
-        "tls": [str(tls.cert), str(tls.key), str(tls.ca)] if component.probe is Probe.GRPC_TLS else [],
+        "tls": [str(tls.cert), str(tls.key), str(tls.ca)] if component.probe in (Probe.GRPC_TLS, Probe.HTTPS) else [],
         "needs": list(component.needs),
         "backoff_max_s": BACKOFF_SHORT_S if is_urgent else BACKOFF_MAX_S,
     }
+
+
+def with_no_proxy(environment: Mapping[str, str], hosts: Sequence[str]) -> dict[str, str]:
+    """The environment of a Go program that reaches ``hosts`` without a proxy. Pure."""
+    if not hosts:
+        return dict(environment)
+    before = environment.get("NO_PROXY") or environment.get("no_proxy")
+    return {**environment, "NO_PROXY": ",".join(filter(None, (before, *hosts)))}
 
 
 @contextmanager

@@ -22,8 +22,8 @@ ANONYMOUS = "system:anonymous"
 
 
 def write_shared(settings: Settings, api: str) -> dict[str, str]:
-    """The data of the ConfigMap. ``api``: the addresses of the gRPC API, comma-separated."""
-    shared = {"network": settings.network, "api": api} | settings_for(NODES, asdict(settings))
+    """The data of the ConfigMap. ``api``: the addresses of the API servers, comma-separated."""
+    shared = {"network": settings.network, _api_key(settings): api} | settings_for(NODES, asdict(settings))
     return {"settings.json": json.dumps(shared), KEY: api.replace(",", "\n") + "\n"}
 
 
@@ -34,7 +34,12 @@ def read_shared(local: Settings, data: dict[str, str]) -> Settings:
     """
     shared = json.loads(data["settings.json"])
     node = replace(local, **settings_for(NODES, shared))
-    return replace(node, network=int(shared["network"]), joined=str(shared["api"]))
+    return replace(node, network=int(shared["network"]), joined=str(shared[_api_key(node)]))
+
+
+def _api_key(settings: Settings) -> str:
+    """Releases without ``--kubernetes`` would expect gRPC at ``api``. Without that key, they refuse to join."""
+    return "api" if settings.grpc_server else "http_api"
 
 
 def kubeconfig(server: str, ca: str) -> str:

@@ -9,13 +9,14 @@ from control.api.cluster.nodes import CONTROL_PLANE
 from control.api.errors import NotFound
 from control.client import Client
 from ctl.local.host import clients, supervisor_client
-from ctl.local.host.clients import api_server_of, peer_of
+from ctl.local.host.clients import api_server_of, client_of, peer_of
 from ctl.local.host.ports import check_ports
 from ctl.local.host.readiness import waiting_for
 from ctl.local.host.restart import restart_components
 from ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, write_shared
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components, store
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import PEER
 from ctl.local.state.lock import exclusive
@@ -166,6 +167,8 @@ async def publish(cluster: LocalCluster, without: str = "") -> bool:
 
 
 def _api(cluster: LocalCluster) -> Client:
+    if not cluster.settings.control_plane.offers(Feature.REPLICAS):
+        return client_of(cluster)
     return Client(
         cluster.settings.address("apiserver"), tls=cluster.layout.admin_tls(), more_servers=cluster.layout.servers
     )

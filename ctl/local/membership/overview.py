@@ -27,6 +27,8 @@ class Member:
     is_learner: bool = False
     errors: Sequence[str] = ()
     """The errors in its status."""
+    is_reported: bool = True
+    """False for Kubernetes' API server, which responds but does not describe its store."""
 
     @property
     def disk_trouble(self) -> str:
@@ -112,6 +114,8 @@ def _store_cells(host: Machine, leader: Member | None) -> tuple[str, str, str]:
         return "node", "-", "-"
     if (member := host.member) is None:
         return "control-plane", "no response", "-"
+    if not member.is_reported:
+        return "control-plane", "-", "-"
     if member.has_external_store:
         return "control-plane", "etcd" if member.leader else "no leader", "-"
     if member.disk_trouble:

@@ -5,6 +5,7 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any
 
+from ctl.local.host.clients import client_of
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.nodes import Node, nodes
@@ -31,13 +32,11 @@ def check_ranges(cluster: LocalCluster) -> None:
 
 
 async def _list_nodes(cluster: LocalCluster) -> Sequence[Any]:
-    from control.client import Client, errors
+    from control.client import errors
     from protos.k8s import core_v1_pb2 as core
 
     with suppress(errors.ApiError):
-        async with Client(
-            cluster.settings.address("apiserver"), tls=cluster.layout.admin_tls(), timeout_s=TIMEOUT_S
-        ) as client:
+        async with client_of(cluster, timeout_s=TIMEOUT_S) as client:
             return (await client.list(core.Node)).items
     return []
 

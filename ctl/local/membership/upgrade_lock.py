@@ -13,6 +13,7 @@ from control.api.cluster.nodes import UPGRADE_LEASE
 from control.api.formats import times
 from ctl.local.host.clients import api_servers
 from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.errors import LocalClusterError
 
 if TYPE_CHECKING:
@@ -33,6 +34,9 @@ def upgrade_lock(cluster: LocalCluster, force: bool = False) -> Iterator[None]:
     If the cluster does not respond, the block runs anyway: the upgrade may be what fixes it. Raises LocalClusterError.
     """
     if not cluster.layout.admin_tls().ca.exists():  # only the node runtime has run here, so there is no cluster yet
+        yield
+        return
+    if not cluster.settings.control_plane.offers(Feature.REPLICAS):  # there is no quorum to lose
         yield
         return
     lock, stopped = _Lock(cluster), threading.Event()

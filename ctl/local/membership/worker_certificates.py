@@ -23,6 +23,7 @@ from ctl.local.host.readiness import waiting_for
 from ctl.local.membership import discovery
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING, kubelet
+from ctl.local.state.control_plane import Feature
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import Node, nodes
@@ -51,6 +52,8 @@ def renew_worker(cluster: LocalCluster, timeout_s: float = 0.0) -> None:
         time.sleep(0.2)
     for pair in (tls, layout.tls(SERVING)):
         _finish_rotation(pair)
+    if not _is_valid(_read(tls)) and not cluster.settings.control_plane.offers(Feature.LATE_RENEWAL):
+        raise LocalClusterError(f"the certificate of this node is out of date: to join again, {REJOIN}")
     with waiting_for("a control plane to renew this node's certificate"):
         while not _is_valid(_read(tls)):
             try:
@@ -100,7 +103,7 @@ def _request(layout: Layout, node: Node, servers: list[str]) -> None:
     token = renewaltokens.create(_read(tls), _read_key(tls), time.time())
     context = default_context(cafile=str(tls.ca))
     # The client certificate comes last: with it the kubelet sends heartbeats, and the token is refused.
-    hosts = (node.name, node.ip, "localhost", "127.0.0.1")
+    hosts = (node.name, node.ip)
     requests = ((serving, nodecertificates.SERVING, hosts), (tls, nodecertificates.CLIENT, ()))
     failures, unreachable = [], set[str]()
     for host, port in (address for address in _http_addresses(servers) if address[0] not in unreachable):

@@ -3,15 +3,15 @@
 import sys
 import zlib
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ctl.lib.defaults import rootless_user
-from ctl.local.state import mirror
+from ctl.local.state import mirror, upstream_flags
 from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import PEER
+from ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER
 from ctl.local.state.node_specs import spec_of
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings, store_of
@@ -36,6 +36,7 @@ class Probe(Enum):
     GRPC_TLS = "gRPC health over mutual TLS"
     GRPC = "gRPC health in plaintext"
     HTTP = "GET /v2/ returns 200"
+    HTTPS = "GET of ``health_path`` over mutual TLS returns 200"
 
 
 @dataclass(frozen=True)
@@ -48,6 +49,11 @@ class Component:
     probe: Probe
     listens: Sequence[str] = field(default=())
     needs: Sequence[str] = field(default=())
+    health_path: str = "/healthz"
+    health_client: str = "admin"
+    """The certificate for ``Probe.HTTPS``."""
+    no_proxy: Sequence[str] = field(default=())
+    """What the process must reach directly, even if the environment names an HTTP proxy."""
 
 
 def components(cluster: LocalCluster) -> list[Component]:
@@ -62,12 +68,55 @@ def components(cluster: LocalCluster) -> list[Component]:
         *_runtimes(cluster),
         *([registry(cluster)] if settings.is_founding_host else []),
         *([] if settings.store else [store(cluster)]),
-        apiserver(cluster),
-        scheduler(cluster),
-        controllers(cluster),
+        *control_plane(cluster),
         *([proxy(cluster)] if settings.has_node else []),
         *(kubelet(cluster, node) for node in all_nodes if settings.has_node),
         *([hollow(cluster)] if settings.hollow else []),
+    ]
+
+
+def control_plane(cluster: LocalCluster) -> list[Component]:
+    """The API server, followed by the other components of the cluster's control plane."""
+    if cluster.settings.control_plane.is_upstream:
+        return _upstream_control_plane(cluster)
+    return [_own_apiserver(cluster), scheduler(cluster), controllers(cluster)]
+
+
+def apiserver(cluster: LocalCluster) -> Component:
+    """The cluster API."""
+    return control_plane(cluster)[0]
+
+
+def _upstream_control_plane(cluster: LocalCluster) -> list[Component]:
+    """Kubernetes' three programs, under the names of the components that they replace, and knarr's add-ons."""
+    settings, tls = cluster.settings, cluster.layout.tls("addons")
+
+    def component(name: str, argv: Sequence[str]) -> Component:
+        address = settings.address(name)
+        return Component(name, argv, address, Probe.HTTPS, [address], needs=["apiserver"])
+
+    server = replace(
+        component("apiserver", upstream_flags.apiserver(cluster, audit_policy_file(cluster))),
+        listens=[*dict.fromkeys(settings.at(host, "rest") for host in ("127.0.0.1", settings.node_ip))],
+        needs=["store"],
+        health_path="/readyz",
+        no_proxy=[".svc", settings.node_ip, *settings.ranges],
+    )
+    addons = [
+        *_module("control", "addons"),
+        *_client_flags(cluster, "addons"),
+        f"--listen={settings.address('addons')}",
+        f"--tls-cert-file={tls.cert}",
+        f"--tls-private-key-file={tls.key}",
+        f"--requestheader-client-ca-file={cluster.layout.pki / FRONT_PROXY_CA}.crt",
+        f"--load-balancer-cidr={settings.lan or settings.load_balancer_cidr}",
+        f"--cluster-cidr={settings.cluster_cidr}",
+    ]
+    return [
+        server,
+        replace(component("scheduler", upstream_flags.scheduler(cluster)), health_path="/readyz"),
+        component("controllers", upstream_flags.controller_manager(cluster)),
+        replace(component("addons", addons), health_client=FRONT_PROXY),
     ]
 
 
@@ -104,8 +153,7 @@ def store(cluster: LocalCluster) -> Component:
     return Component("store", argv, address, Probe.GRPC_TLS, [address, peer.removeprefix("https://")])
 
 
-def apiserver(cluster: LocalCluster) -> Component:
-    """The cluster API."""
+def _own_apiserver(cluster: LocalCluster) -> Component:
     layout, settings = cluster.layout, cluster.settings
     server, client = layout.tls("apiserver"), layout.tls("apiserver-client")
     urls, access = store_of(layout, settings)
@@ -324,6 +372,8 @@ def _module(*words: str) -> list[str]:
 def _client_flags(cluster: LocalCluster, identity: str) -> list[str]:
     if cluster.settings.is_guest:
         return [f"--kubeconfig={cluster.layout.kubeconfig}"]
+    if cluster.settings.control_plane.is_upstream:
+        return [f"--kubeconfig={cluster.layout.kubeconfig_of(identity)}", f"--apiservers-file={cluster.layout.servers}"]
     tls = cluster.layout.tls(identity)
     return [
         f"--server={cluster.settings.address('apiserver')}",

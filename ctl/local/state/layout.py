@@ -27,6 +27,8 @@ PEER, STORE_CLIENT, STORE_CA = "store-peer", "store-client", "store-ca"
 own, because it gives every client all data, and nodes and users have certificates of the cluster's CA."""
 ETCD, ETCD_CA = "etcd", "etcd-ca"
 """The client certificate for an external etcd cluster, and the CA that signed etcd's certificates."""
+FRONT_PROXY, FRONT_PROXY_CA = "front-proxy-client", "front-proxy-ca"
+"""The certificate with which kube-apiserver forwards requests to aggregated APIs, and its CA."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +64,11 @@ class Layout:
     def settings(self) -> Path:
         """The settings that ``ctl up`` chose and stored."""
         return self.state_dir / "up.json"
+
+    @property
+    def data_version(self) -> Path:
+        """The version of the last kube-apiserver that has served the cluster's objects."""
+        return self.state_dir / "kubernetes-version"
 
     @property
     def servers(self) -> Path:
@@ -173,6 +180,10 @@ class Layout:
     def log(self, component: str) -> Path:
         """The log of one component."""
         return self.logs / f"{component}.log"
+
+    def kubeconfig_of(self, identity: str) -> Path:
+        """The config with which a component reaches kube-apiserver."""
+        return self.run / f"{identity}.conf"
 
     def pid_file(self, component: str) -> Path:
         """The pid file of one component."""

@@ -1,5 +1,6 @@
 """Declares the flag of a ``Settings`` field and where its value is propagated, and parses the values of such flags."""
 
+import re
 from dataclasses import field
 from typing import Any
 from urllib.parse import urlsplit
@@ -96,6 +97,27 @@ def host_and_port(text: str) -> str:
     if text and not (host and "/" not in host and port.isdecimal() and 0 < int(port) < 65536):
         raise ValueError(f"{text} is not HOST:PORT, such as 0.0.0.0:2376")
     return text
+
+
+def switches(text: str) -> str:
+    """Comma-separated NAME=true|false, without blanks. A name alone means true. Raises ValueError."""
+    pairs = []
+    for word in filter(str.strip, text.split(",")):
+        if not (match := re.fullmatch(r"\s*([\w./-]+)\s*(?:=\s*(true|false)\s*)?", word, re.IGNORECASE)):
+            raise ValueError(f"{word!r} is not NAME=true or NAME=false")
+        pairs.append(f"{match[1]}={(match[2] or 'true').lower()}")
+    return ",".join(pairs)
+
+
+def program_flag(text: str) -> str:
+    """A flag of another program, given with or without dashes, as ``--name=value``. Raises ValueError."""
+    if not text:
+        return ""
+    name, equals, value = text.lstrip("-").partition("=")
+    if not re.fullmatch(r"[a-z][\w-]*", name):
+        raise ValueError(f"{text!r} is not NAME=VALUE, such as v=4")
+    # Without a value, a flag that needs one would consume the next flag.
+    return f"--{name.replace('_', '-')}={value if equals else 'true'}"
 
 
 def policy_text(file: str) -> str:

@@ -13,7 +13,7 @@ from knarr.files import SHARED_TEMP_PREFIX, TEMP_SUFFIX
 
 NAMES = frozenset(
     (
-        *("up.json", "lock", "rootless.json", "upgrade-notes", "environment.json", "demo"),
+        *("up.json", "lock", "rootless.json", "upgrade-notes", "environment.json", "demo", "kubernetes-version"),
         *("config", "kubeconfig", "kubectl.json", "apiservers", "load-balancer-range", "registries.toml"),
         *("pki", "store", "store.before", "backups", "kubelet", "nodes", "logs", "run", "cri", "registry"),
         *("containers", "containers.lock", "containers.pending", "volumes", "networks", "events.jsonl", "docker-pki"),

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ctl.local.state.layout import PEER, STORE_CA, STORE_CLIENT
+from ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER, STORE_CA, STORE_CLIENT
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings
 from knarr.files import replace_file
@@ -33,6 +33,9 @@ CA_VALID_FROM = datetime(1970, 1, 1, tzinfo=UTC)
 """Other hosts and kubeconfigs hold copies of a CA, which must stay valid however far the clock is set back."""
 USER_PREFIX = "user-"
 RSA_BITS = 2048
+ADDONS_USER, KUBELET_CLIENT_USER = "knarr:addons", "kube-apiserver-kubelet-client"
+METRICS_SERVICE = "knarr-metrics"
+"""The Service in kube-system by whose name kube-apiserver verifies the certificate of the add-ons."""
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
@@ -61,13 +64,32 @@ def identities(settings: Settings) -> list[Identity]:
     return [
         Identity("admin", "kubernetes-admin", "system:masters"),
         Identity("apiserver", "kube-apiserver", server=True, hosts=api),
-        Identity("apiserver-client", "kube-apiserver", "system:masters"),
+        *_control_plane_identities(settings, loopback),
         Identity("scheduler", "system:kube-scheduler", server=True, hosts=loopback),
         Identity("controllers", "system:kube-controller-manager", server=True, hosts=loopback),
         *(_kubelet(node, loopback) for node in nodes(settings)),
         Identity("proxy", "system:kube-proxy", server=True, hosts=loopback),
         *([Identity("hollow", "system:hollow-nodes", "system:nodes")] if settings.hollow else []),
     ]
+
+
+def _control_plane_identities(settings: Settings, loopback: Sequence[str]) -> list[Identity]:
+    if not settings.control_plane.is_upstream:
+        return [Identity("apiserver-client", "kube-apiserver", "system:masters")]
+    return [
+        Identity("apiserver-client", KUBELET_CLIENT_USER),
+        Identity("addons", ADDONS_USER, server=True, hosts=(*loopback, f"{METRICS_SERVICE}.kube-system.svc")),
+    ]
+
+
+def authorities(settings: Settings) -> dict[str, list[Identity]]:
+    """The names of a control plane's CAs, each with the identities that it signs."""
+    signed = {"ca": identities(settings)}
+    if not settings.store:
+        signed[STORE_CA] = _store_identities(settings)
+    if settings.control_plane.is_upstream:
+        signed[FRONT_PROXY_CA] = [Identity(FRONT_PROXY, FRONT_PROXY)]
+    return signed
 
 
 def _store_identities(settings: Settings) -> list[Identity]:
@@ -93,19 +115,16 @@ def ensure_pki(directory: Path, settings: Settings, now: datetime | None = None)
     cannot be written."""
     now = now or datetime.now(UTC)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    ca = _ensure_ca(directory, now)
-    required = [(identity, ca) for identity in identities(settings)]
-    if not settings.store:
-        store_ca = _ensure_ca(directory, now, STORE_CA)
-        required += [(identity, store_ca) for identity in _store_identities(settings)]
-    for identity, authority in required:
-        if not _is_valid(directory, identity, authority, now):
-            _issue(directory, identity, authority, now)
+    for name, signed in authorities(settings).items():
+        authority = _ensure_ca(directory, now, name)
+        for identity in signed:
+            if not _is_valid(directory, identity, authority, now):
+                _issue(directory, identity, authority, now)
 
 
 def check_authorities(directory: Path, settings: Settings) -> None:
     """Raise OSError if a CA of a running cluster is unusable. ``ensure_pki`` would create one that nothing trusts."""
-    for name in ("ca", *(() if settings.store else (STORE_CA,))):
+    for name in authorities(settings):
         _require_ca(directory, name)
 
 
@@ -178,10 +197,14 @@ def has_authority(directory: Path, name: str) -> bool:
     return _read_ca(directory, name) is not None
 
 
-def ensure_key(file: Path) -> None:
+def ensure_key(file: Path, is_rsa: bool = False) -> None:
     """Make sure that ``file`` has a private key. Raises OSError if it cannot be written."""
     if not has_key(file):
-        write_private(file, _pem(ec.generate_private_key(ec.SECP256R1())))
+        write_private(file, _pem(_generate_key(is_rsa)))
+
+
+def _generate_key(is_rsa: bool) -> PrivateKey:
+    return rsa.generate_private_key(65537, RSA_BITS) if is_rsa else ec.generate_private_key(ec.SECP256R1())
 
 
 def issue_user(directory: Path, name: str, user: str, group: str) -> None:
@@ -252,7 +275,7 @@ def _sign_ca(name: x509.Name, key: ec.EllipticCurvePrivateKey, end: datetime) ->
 
 
 def _issue(directory: Path, identity: Identity, ca: Authority, now: datetime) -> None:
-    key = rsa.generate_private_key(65537, RSA_BITS) if identity.needs_rsa else ec.generate_private_key(ec.SECP256R1())
+    key = _generate_key(identity.needs_rsa)
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if identity.server else [])]
     builder = (
         _builder(_subject(identity), ca.cert.subject, key.public_key(), now - SKEW, now + LEAF_LIFETIME)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.durations import parse_duration
 from ctl.local.state.addresses import is_local
+from ctl.local.state.control_plane import ControlPlane, Feature
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
 from ctl.local.state.node_specs import normalize
@@ -22,9 +23,11 @@ from ctl.local.state.options import (
     key_prefix,
     log_size,
     policy_text,
+    program_flag,
     registry_name,
     setting,
     size_limit,
+    switches,
 )
 from ctl.local.state.upgrade_notes import mark_current
 from knarr.files import replace_file
@@ -41,6 +44,7 @@ PORTS = {
     "proxy": 10256,
     "controllers": 10257,
     "hollow": 10260,
+    "addons": 10261,
     "scheduler": 10259,
     "registry": 5000,
 }
@@ -56,6 +60,10 @@ GRACE_S_MIN = 15.0
 
 NETWORKS = 10
 """The largest number of clusters that run at the same time, each with its own networks."""
+
+UPSTREAM_NODE_NAME = "kubernetes_node_name"
+"""The stored name of ``node_name`` in a cluster of ``--kubernetes``. Releases without that flag ignore unknown
+settings, and would run their own API server on Kubernetes' data, but they refuse a file without ``node_name``."""
 
 
 def own_address(text: str) -> str:
@@ -188,7 +196,36 @@ class Settings:
         type=policy_text, metavar="FILE", to=(PLANES, BACKUPS),
     )  # fmt: skip
     """The policy itself, not the name of its file."""
+    kubernetes_dir: str = setting(
+        "", "--kubernetes",
+        "Run Kubernetes' own API server, controller manager and scheduler: a version to download, such as 1.34, or a "
+        "directory with the three programs. Default: knarr's control plane.",
+        metavar="VERSION|DIRECTORY", to=(BACKUPS,),
+    )  # fmt: skip
+    feature_gates: str = setting(
+        "", "--feature-gates", "Feature gates for the three programs of --kubernetes.",
+        type=switches, multiple=True, metavar="NAME=BOOL,...", to=(BACKUPS,),
+    )  # fmt: skip
+    runtime_config: str = setting(
+        "", "--runtime-config", "APIs to enable or disable with --kubernetes, such as api/alpha=true.",
+        type=switches, multiple=True, metavar="API=BOOL,...", to=(BACKUPS,),
+    )  # fmt: skip
+    apiserver_args: str = setting(
+        "", "--kube-apiserver-arg", "Additional flag for kube-apiserver; repeatable.",
+        type=program_flag, multiple=True, metavar="NAME=VALUE", to=(BACKUPS,),
+    )  # fmt: skip
+    controller_manager_args: str = setting(
+        "", "--kube-controller-manager-arg", "Additional flag for kube-controller-manager; repeatable.",
+        type=program_flag, multiple=True, metavar="NAME=VALUE", to=(BACKUPS,),
+    )  # fmt: skip
+    scheduler_args: str = setting(
+        "", "--kube-scheduler-arg", "Additional flag for kube-scheduler; repeatable.",
+        type=program_flag, multiple=True, metavar="NAME=VALUE", to=(BACKUPS,),
+    )  # fmt: skip
+    """These three hold the flags as a shell would quote them."""
 
+    kubernetes_version: str = setting("", to=(NODES, BACKUPS))
+    """The version of the programs of ``--kubernetes``, such as 1.34.3; empty with knarr's control plane."""
     card: str = ""
     """The network interface with ``node_ip``. When the host loses that address, it takes the interface's next one."""
     moved_from: str = ""
@@ -222,8 +259,27 @@ class Settings:
     has_node: bool = True
     """Whether pods can run on this host. In a container that is not privileged, only the control plane runs."""
 
+    @property
+    def control_plane(self) -> ControlPlane:
+        """The control plane of the cluster. A worker does not learn of upgrades, so it does not know the version."""
+        is_upstream = bool(self.kubernetes_version) or self.is_guest
+        return ControlPlane(is_upstream, "" if self.joined else self.kubernetes_version)
+
+    @property
+    def grpc_server(self) -> str:
+        """The address of the cluster's gRPC API; empty if it has none."""
+        return self.address("apiserver") if self.control_plane.offers(Feature.GRPC) else ""
+
+    @property
+    def api_server(self) -> str:
+        """What the clients on this host connect to: the gRPC API, or else the URL of the HTTP API."""
+        first = self.address("apiserver").partition(",")[0]
+        return self.grpc_server or f"https://{first.removeprefix('https://')}"
+
     def port(self, listener: str) -> int:
         """The port of one listener of ``PORTS``."""
+        if listener == "apiserver" and self.kubernetes_version:  # kube-apiserver has only one
+            listener = "rest"
         steps = {"rest": self.rest_step, "apiserver": self.api_step, "store-peer": self.api_step}
         return PORTS[listener] + self.port_offset + steps.get(listener, 0)
 
@@ -359,6 +415,8 @@ def read_settings(layout: Layout) -> Settings:
     """
     try:
         saved = dict(json.loads(layout.settings.read_text()))
+        if UPSTREAM_NODE_NAME in saved:
+            saved["node_name"] = saved[UPSTREAM_NODE_NAME]
         return Settings(**{field.name: saved[field.name] for field in fields(Settings) if field.name in saved})
     except FileNotFoundError:
         raise LocalClusterError(f"no cluster was ever up in {layout.state_dir}: start one with 'ctl up'") from None
@@ -383,6 +441,8 @@ def write_settings(layout: Layout, settings: Settings) -> None:
     """
     defaults = {field.name: field.default for field in fields(Settings)}
     non_default = {name: value for name, value in asdict(settings).items() if value != defaults[name]}
+    if settings.kubernetes_version:
+        non_default[UPSTREAM_NODE_NAME] = non_default.pop("node_name")
     if not layout.settings.exists():
         mark_current(layout)
     replace_file(layout.settings, json.dumps(non_default, indent=2) + "\n", durable=True)

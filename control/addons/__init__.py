@@ -1,0 +1,1 @@
+"""The add-ons that a cluster needs beside Kubernetes' own control plane."""

@@ -1,0 +1,104 @@
+"""Serves metrics.k8s.io as an aggregated API, for ``kubectl top`` and autoscalers.
+
+Only the API server can connect, and it has authorized each request before it forwards it.
+"""
+
+from typing import Any
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from control.api import errors
+from control.api.formats.selectors import parse_fields, parse_labels
+from control.api.groups.metrics import KINDS
+from control.api.kind import Kind
+from control.api.serialization.encode import to_json
+from control.apiserver.kubelets import HttpKubelet
+from control.apiserver.nodes.relay import kubelet_address
+from control.apiserver.nodes.usage import UsageCollector
+from control.apiserver.rest.responses import document, error_response
+from control.controllers.controller import Environment
+from knarr.rpc.tls import TLS
+from protos.k8s.core_v1_pb2 import Node, Pod
+
+VERSION = "metrics.k8s.io/v1beta1"
+BY_PLURAL = {kind.plural: kind for kind in KINDS}
+
+
+class MetricsApi:
+    """The HTTP handlers. ``tls`` is the client certificate for kubelets."""
+
+    def __init__(self, env: Environment, tls: TLS | None) -> None:
+        self._env, self._tls = env, tls
+        self._kubelets: dict[str, HttpKubelet] = {}
+        nodes, pods = env.informer(Node), env.informer(Pod)
+        self._usage = UsageCollector(nodes.list, lambda space, name: pods.get(f"{space}/{name}"), self._kubelet_of)
+
+    def application(self) -> web.Application:
+        """The routes."""
+        app = web.Application(middlewares=[_errors_as_status])
+        app.router.add_get("/healthz", self._health)
+        app.router.add_get(f"/apis/{VERSION}", _discovery)
+        app.router.add_get(f"/apis/{VERSION}/{{plural:pods}}", self._list)
+        for collection in ("{plural:nodes}", "namespaces/{namespace}/{plural:pods}"):
+            app.router.add_get(f"/apis/{VERSION}/{collection}", self._list)
+            app.router.add_get(f"/apis/{VERSION}/{collection}/{{name}}", self._get)
+        return app
+
+    async def aclose(self) -> None:
+        """Close the connections to kubelets."""
+        for kubelet in self._kubelets.values():
+            await kubelet.aclose()
+
+    def _kubelet_of(self, node: Node) -> HttpKubelet:
+        if (address := kubelet_address(node)) not in self._kubelets:
+            self._kubelets[address] = HttpKubelet(address, self._tls)
+        return self._kubelets[address]
+
+    async def _health(self, request: web.Request) -> web.Response:
+        await self._env.synced()
+        return web.Response(text="ok")
+
+    async def _in_scope(self, request: web.Request) -> tuple[Kind, list[Any]]:
+        kind, namespace = BY_PLURAL[request.match_info["plural"]], request.match_info.get("namespace")
+        objects = [obj for obj in await self._usage.objects(kind) if namespace in (None, obj.metadata.namespace)]
+        return kind, sorted(objects, key=lambda obj: (obj.metadata.namespace, obj.metadata.name))
+
+    async def _get(self, request: web.Request) -> web.Response:
+        kind, objects = await self._in_scope(request)
+        name = request.match_info["name"]
+        for obj in objects:
+            if obj.metadata.name == name:
+                return document(to_json(obj))
+        raise errors.NotFound(f'{kind.plural}.{kind.group} "{name}" not found')
+
+    async def _list(self, request: web.Request) -> web.Response:
+        if request.query.get("watch", "false").lower() not in ("false", "0"):
+            raise errors.MethodNotAllowed("metrics cannot be watched")
+        try:
+            labels = parse_labels(request.query.get("labelSelector", ""))
+            fields = parse_fields(request.query.get("fieldSelector", ""))
+        except ValueError as err:
+            raise errors.BadRequest(str(err)) from err
+        kind, objects = await self._in_scope(request)
+        items = [
+            to_json(obj)
+            for obj in objects
+            if labels.matches(obj.metadata.labels)
+            and fields.matches({"metadata.name": obj.metadata.name, "metadata.namespace": obj.metadata.namespace})
+        ]
+        return document({"kind": f"{kind.kind}List", "apiVersion": VERSION, "metadata": {}, "items": items})
+
+
+async def _discovery(request: web.Request) -> web.Response:
+    common = {"singularName": "", "verbs": ["get", "list"]}
+    resources = [{"name": kind.plural, "kind": kind.kind, "namespaced": kind.namespaced, **common} for kind in KINDS]
+    return document({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": VERSION, "resources": resources})
+
+
+@web.middleware
+async def _errors_as_status(request: web.Request, handler: Handler) -> web.StreamResponse:
+    try:
+        return await handler(request)
+    except errors.ApiError as err:
+        return error_response(err)

@@ -1,0 +1,128 @@
+"""Sets up a cluster on Kubernetes' API server: creates its initial objects, and waits until it can run pods."""
+
+import asyncio
+import json
+import zlib
+from collections.abc import Iterator
+from typing import Any
+
+from control.api import errors, meta
+from control.api.cluster import default_objects
+from control.api.serialization.encode import encode
+from control.client import Client
+from ctl.local.host import processes
+from ctl.local.host.clients import client_of
+from ctl.local.host.converge import Reporter
+from ctl.local.host.readiness import waiting_for
+from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.components import control_plane
+from ctl.local.state.errors import ComponentFailed, LocalClusterError
+from ctl.local.state.pki import METRICS_SERVICE
+from ctl.local.upstream import roles
+from knarr.files import replace_file
+from protos.k8s.apiregistration_v1_pb2 import APIService
+from protos.k8s.core_v1_pb2 import ConfigMap, Service, ServiceAccount
+
+CHECKSUM = "knarr.dev/checksum"
+"""The annotation of the objects that knarr keeps up to date, with the checksum of what it last wrote."""
+METRICS_API = "v1beta1.metrics.k8s.io"
+POLL_S, SETTLE_S = 0.1, 90.0
+
+
+async def install(cluster: LocalCluster, report: Reporter) -> None:
+    """Record the version, and create the objects that other components need. Raises LocalClusterError in a new cluster.
+
+    An unchanged object is not written, since an admission webhook would have to admit it, and no pod runs yet.
+    """
+    settings = cluster.settings
+    replace_file(cluster.layout.data_version, f"{settings.kubernetes_version}\n", durable=True)
+    async with client_of(cluster, field_manager="knarr") as client:
+        for obj in (
+            *roles.objects(bool(settings.hollow)),
+            default_objects.storage_class(),
+            default_objects.ingress_class(),
+            default_objects.dns_service(settings.cluster_dns),
+        ):
+            await _ensure(cluster, client, obj, report)
+
+
+async def finish(cluster: LocalCluster, report: Reporter) -> None:
+    """Register the metrics API, and wait for what pods and clients need. Raises LocalClusterError."""
+    deadline = asyncio.get_running_loop().time() + SETTLE_S
+    async with client_of(cluster, field_manager="knarr") as client:
+        for obj in _metrics_objects(cluster):
+            await _ensure(cluster, client, obj, report)
+        with waiting_for("the controllers to start", cluster.layout.log("controllers")):
+            while True:
+                problem = await _pending(client)
+                _check_running(cluster)  # kube-controller-manager is healthy before it has checked all its flags
+                if not problem or asyncio.get_running_loop().time() > deadline:
+                    break
+                await asyncio.sleep(POLL_S)
+    if problem:  # not an error, because the user may have disabled the controller
+        report(f"warning: {problem}; see {cluster.layout.logs}")
+
+
+def _metrics_objects(cluster: LocalCluster) -> Iterator[Any]:
+    """An ExternalName Service lets the API server reach a port on loopback, which an endpoint cannot name."""
+    service = {"name": METRICS_SERVICE, "namespace": "kube-system"}
+    yield Service(metadata=service, spec={"type": "ExternalName", "externalName": "127.0.0.1"})
+    version, _, group = METRICS_API.partition(".")
+    spec = {
+        "group": group,
+        "version": version,
+        "service": {**service, "port": cluster.settings.port("addons")},
+        "caBundle": (cluster.layout.pki / "ca.crt").read_bytes(),
+        "groupPriorityMinimum": 100,
+        "versionPriority": 100,
+    }
+    yield APIService(metadata={"name": METRICS_API}, spec=spec)
+
+
+async def _ensure(cluster: LocalCluster, client: Client, desired: Any, report: Reporter) -> None:
+    try:
+        await _write(client, desired)
+    except errors.ApiError as err:
+        problem = f"cannot write {meta.describe(desired)}: {err}"
+        if not cluster.layout.config.exists() and not cluster.settings.restored:
+            raise LocalClusterError(problem) from err
+        report(f"warning: {problem}; run 'ctl up' again")
+
+
+async def _write(client: Client, desired: Any) -> None:
+    """Create an object, or replace an earlier version of it. An object without the annotation is the user's."""
+    checksum = f"{zlib.crc32(json.dumps(encode(desired), sort_keys=True).encode()):08x}"
+    desired.metadata.annotations[CHECKSUM] = checksum
+    try:
+        current = await client.get(type(desired), desired.metadata.name, desired.metadata.namespace)
+    except errors.NotFound:
+        await client.create(desired)
+        return
+    if current.metadata.annotations.get(CHECKSUM, checksum) != checksum and not _is_other_server(current):
+        desired.metadata.resourceVersion = current.metadata.resourceVersion
+        await client.update(desired)
+
+
+def _is_other_server(obj: Any) -> bool:
+    """Whether the user has pointed the metrics API to another server, such as metrics-server."""
+    return isinstance(obj, APIService) and obj.spec.service.name != METRICS_SERVICE
+
+
+async def _pending(client: Client) -> str:
+    """What the cluster still lacks; empty if nothing."""
+    try:
+        await client.get(ServiceAccount, "default", "default")
+        await client.get(ConfigMap, "kube-root-ca.crt", "default")
+        api = await client.get(APIService, METRICS_API)
+    except errors.ApiError as err:
+        return f"the cluster is not ready for pods: {err}"
+    if _is_other_server(api) or any(condition.status == "True" for condition in api.status.conditions):
+        return ""
+    return f"the APIService {METRICS_API} is not available"
+
+
+def _check_running(cluster: LocalCluster) -> None:
+    for component in control_plane(cluster):
+        if processes.find(component, cluster.layout) is None:
+            log = cluster.layout.log(component.name)
+            raise ComponentFailed(component.name, "exited", log, processes.log_tail(log))

@@ -1,0 +1,193 @@
+"""Turns ``--kubernetes`` and its related flags into settings, and refuses changes that would endanger the data.
+
+| the objects were last served by | may start on them |
+| --- | --- |
+| nothing yet | either control plane |
+| knarr's API server | only that |
+| Kubernetes 1.N.P | 1.N.P, a later patch of 1.N, or 1.(N+1) |
+
+``Layout.data_version`` is written as soon as kube-apiserver is ready, since it may have written objects by then.
+"""
+
+import os
+import shlex
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from ctl.lib.directories import remove_tree
+from ctl.lib.errors import CtlError
+from ctl.local.host.processes import read_pid_file
+from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.components import control_plane
+from ctl.local.state.errors import LocalClusterError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings, write_settings
+from ctl.local.upstream.binaries import PROGRAMS, VERSION_TIMEOUT_S, Version, check_directory
+
+SWITCHES = ("feature_gates", "runtime_config")
+ARGS = ("apiserver_args", "controller_manager_args", "scheduler_args")
+"""In the order of ``PROGRAMS``."""
+RELEASE = ("kubernetes_dir", "kubernetes_version")
+NEW_CLUSTER = "choose another --state-dir, or delete this cluster with all its data ('ctl down --purge')"
+
+
+def choose(layout: Layout, requested: Mapping[str, Any]) -> dict[str, Any]:
+    """The values of the flags of ``ctl up``, with those for the control plane checked and turned into settings.
+
+    It may download the programs, but changes nothing in the cluster. Raises CtlError.
+    """
+    stored, value = _stored(layout), requested.get("kubernetes_dir")
+    changes = {name: ",".join(filter(None, requested[name])) for name in SWITCHES if requested.get(name)}
+    changes |= {name: shlex.join(filter(None, requested[name])) for name in ARGS if requested.get(name)}
+    others = {name: value for name, value in requested.items() if name not in (*SWITCHES, *ARGS, *RELEASE)}
+    if stored.joined:
+        if changes or value is not None:
+            raise LocalClusterError("this host is a worker node: choose Kubernetes and its flags on the control plane")
+        return others
+    served_by = _served_by(layout, stored)
+    _check_switch(layout, served_by, stored.kubernetes_dir if value is None else value)
+    if value is None and not stored.kubernetes_dir:
+        for name in filter(changes.get, changes):
+            raise LocalClusterError(
+                f"{_flag(name)} needs Kubernetes' own control plane: add --kubernetes VERSION, such as 1.34"
+            )
+        return others
+    if requested.get("rest") is False or requested.get("history"):
+        raise LocalClusterError("--no-rest and --history need knarr's API server: omit them with --kubernetes")
+    is_running = _is_running(layout)
+    if value is not None or not is_running:
+        changes |= _release(value, stored, served_by)
+    if changed := [name for name in changes if changes[name] != getattr(stored, name)]:
+        if is_running:
+            raise LocalClusterError(f"{_flag(changed[0])} would change: take the cluster down first ('ctl down')")
+        _check_flags(LocalCluster(layout, replace(stored, **dict[str, Any](changes))))
+    return {**others, **changes, "rest": True}
+
+
+def version_conflict(before: Version, after: Version) -> str:
+    """Why ``after`` must not start on the objects of ``before``; empty if it may. Pure."""
+    if after < before:
+        return (
+            f"this cluster has data of Kubernetes {before}, and a downgrade to {after} is not supported: "
+            f"use --kubernetes {before}, or {NEW_CLUSTER}"
+        )
+    if after.minor > before.minor + 1:
+        return (
+            f"this cluster has data of Kubernetes {before}, and an upgrade to {after} would skip a minor version: "
+            f"start it with --kubernetes {before.major}.{before.minor + 1} first"
+        )
+    return ""
+
+
+@contextmanager
+def saved_on_success(layout: Layout) -> Iterator[None]:
+    """If the start in the block fails, restore the previous choice. The caller holds the lock."""
+    before, is_new = _stored(layout), not _has_objects(layout)
+    try:
+        yield
+    except BaseException:
+        if layout.settings.exists() and not _is_running(layout):
+            with suppress(OSError):  # the cause of the failure matters more
+                _restore(layout, before, is_new)
+        raise
+
+
+def _restore(layout: Layout, before: Settings, is_new: bool) -> None:
+    failed = read_settings(layout)
+    if is_new and not failed.store:  # it has only the initial objects, which would rule out other versions
+        remove_tree(layout.state_dir / "store")
+        layout.data_version.unlink(missing_ok=True)
+    is_upgraded = failed.kubernetes_version == _recorded_version(layout) != before.kubernetes_version
+    names = (*SWITCHES, *ARGS, *(() if is_upgraded else RELEASE))
+    write_settings(layout, replace(failed, **{name: getattr(before, name) for name in names}))
+
+
+def _stored(layout: Layout) -> Settings:
+    with suppress(PermissionError):  # another user's cluster, which the start reports
+        if layout.settings.exists():
+            return read_settings(layout)
+    return Settings("", "127.0.0.1")
+
+
+def _flag(setting: str) -> str:
+    return str(Settings.__dataclass_fields__[setting].metadata["flag"] or "--kubernetes")
+
+
+def _is_running(layout: Layout) -> bool:
+    return any(read_pid_file(layout.pid_file(name)) for name in ("store", "apiserver", "controllers", "scheduler"))
+
+
+def _has_objects(layout: Layout) -> bool:
+    files = (layout.config, layout.state_dir / "store", layout.data_version)
+    return any(os.access(path, os.F_OK) for path in files) or _stored(layout).restored
+
+
+def _recorded_version(layout: Layout) -> str:
+    with suppress(OSError):
+        return layout.data_version.read_text().strip()
+    return ""
+
+
+def _served_by(layout: Layout, stored: Settings) -> Version | None:
+    """The version of Kubernetes whose objects the cluster has. A restored cluster has it only in its settings."""
+    if not _has_objects(layout):
+        return None
+    return Version.parse(_recorded_version(layout)) or Version.parse(stored.kubernetes_version)
+
+
+def _check_switch(layout: Layout, served_by: Version | None, value: str) -> None:
+    if served_by and not value:
+        raise LocalClusterError(
+            f"this cluster has data of Kubernetes {served_by}, and cannot switch to knarr's control plane: "
+            f"use --kubernetes {served_by}, or {NEW_CLUSTER}"
+        )
+    if value and not served_by and _has_objects(layout):
+        raise LocalClusterError(
+            f"this cluster has data of knarr's control plane, and cannot switch to Kubernetes': omit --kubernetes, "
+            f"or {NEW_CLUSTER}"
+        )
+
+
+def _release(value: str | None, stored: Settings, served_by: Version | None) -> dict[str, str]:
+    """The settings for the programs of ``value``, or for the saved ones, which may have been replaced since."""
+    if value is not None:
+        from ctl.local.upstream.download import resolve_binaries
+
+        binaries = resolve_binaries(value)
+    else:
+        try:
+            binaries = check_directory(Path(stored.kubernetes_dir))
+        except CtlError as err:
+            remedy = f"'ctl up --kubernetes {stored.kubernetes_version}' downloads them"
+            raise LocalClusterError(f"{err}\nThis cluster was started with the programs there; {remedy}.") from err
+    if served_by and (conflict := version_conflict(served_by, binaries.version)):
+        raise LocalClusterError(conflict)
+    return {"kubernetes_dir": str(binaries.directory), "kubernetes_version": str(binaries.version)}
+
+
+def _check_flags(cluster: LocalCluster) -> None:
+    """Have each program parse the user's flags. With ``--version``, it exits before it uses them."""
+    control_plane(cluster)  # refuses the flags that are fixed
+    settings = cluster.settings
+    gates = [f"--feature-gates={settings.feature_gates}"] if settings.feature_gates else []
+    for program, name in zip(PROGRAMS, ARGS, strict=True):
+        if not (flags := [*gates, *shlex.split(getattr(settings, name))]):
+            continue
+        argv = [str(Path(settings.kubernetes_dir, program)), *flags, "--version"]
+        with suppress(subprocess.TimeoutExpired):  # a busy host; the start checks the flags too
+            result = subprocess.run(argv, capture_output=True, errors="replace", timeout=VERSION_TIMEOUT_S, check=False)
+            if result.returncode:
+                raise LocalClusterError(
+                    f"{program} {settings.kubernetes_version} refuses its flags: {_cause(result.stderr)}\n"
+                    f"Correct --feature-gates or {_flag(name)}; an empty value removes the saved ones."
+                )
+
+
+def _cause(output: str) -> str:
+    """The error in a program's output, without its usage. Pure."""
+    lines = output.strip().splitlines()
+    return " ".join([line.removeprefix("Error: ") for line in lines if line.startswith("Error: ")] or lines[-1:])

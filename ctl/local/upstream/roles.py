@@ -1,0 +1,113 @@
+"""The permissions of knarr's components on Kubernetes' API server, beyond its default roles. Pure."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from control.api.cluster import apiservers
+from control.api.gateway import names as gateway
+from control.api.security import component_roles, jointokens, nodecertificates
+from control.api.security.component_roles import EVENTS, GROUP, PROXY_ON_DEMAND, PROXY_SUBJECTS, READ, rule, subject
+from control.api.storage import claims
+from ctl.local.state.pki import ADDONS_USER, KUBELET_CLIENT_USER
+from protos.k8s import rbac_v1_pb2 as rbac
+from protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding
+
+NODES = subject("Group", nodecertificates.GROUP)
+_GATEWAY_PLURALS = [resource.partition(".")[0] for resource in gateway.RESOURCES]
+
+ADDONS = (
+    EVENTS,
+    rule(READ, "", "namespaces nodes pods secrets services"),
+    # Load balancers, Ingresses and Gateways.
+    rule("create patch delete", "", "services"),
+    rule("update", "", "services/status"),
+    rule("get create delete", "networking.k8s.io", "ipaddresses"),
+    rule(READ, "networking.k8s.io", "ingressclasses ingresses networkpolicies"),
+    rule("update", "networking.k8s.io", "ingresses/status"),
+    rule(READ, "apiextensions.k8s.io", "customresourcedefinitions"),
+    rule(READ, gateway.GROUP, " ".join(_GATEWAY_PLURALS)),
+    rule("update", gateway.GROUP, " ".join(f"{plural}/status" for plural in _GATEWAY_PLURALS)),
+    rule("create", gateway.GROUP, "gatewayclasses"),
+    # Pod CIDRs and metrics.
+    rule("update", "", "nodes"),
+    rule("get", "", "nodes/stats"),
+    # The proxies' roles. RBAC lets it grant only permissions that it has.
+    rule("list watch", GROUP, "clusterroles roles rolebindings"),
+    rule("create", GROUP, "roles rolebindings"),
+    rule("update delete", GROUP, "roles rolebindings", PROXY_ON_DEMAND),
+    rule("update", GROUP, "clusterroles", PROXY_ON_DEMAND),
+    # Serving certificates of kubelets.
+    rule("list watch", "certificates.k8s.io", "certificatesigningrequests"),
+    rule("update", "certificates.k8s.io", "certificatesigningrequests/approval"),
+    rule("approve", "certificates.k8s.io", "signers", nodecertificates.SERVING),
+)
+PROVISIONER = (
+    rule(READ, "", "persistentvolumeclaims persistentvolumes"),
+    rule("create delete", "", "persistentvolumes"),
+    rule("get", "storage.k8s.io", "storageclasses"),
+)
+"""Each kubelet provisions the volumes on its disk. ``_volume_policy`` limits it to those."""
+
+_IS_OWN_VOLUME = f"""\
+has(variables.volume.spec.local)
+&& variables.volume.metadata.?annotations[?'{claims.PROVISIONED_BY}'].orValue('') == '{claims.NODE_DISK}'
+&& variables.volume.spec.nodeAffinity.required.nodeSelectorTerms.all(term, term.matchExpressions.exists(match,
+  match.key == '{claims.HOSTNAME}' && match.operator == 'In'
+  && match.values.all(node, '{nodecertificates.PREFIX}' + node == request.userInfo.username)))"""
+
+
+def objects(has_hollow_nodes: bool) -> Iterator[Any]:
+    """The roles, their bindings, and the admission policy that restricts one of them."""
+    yield from _volume_policy()
+    yield from _grant("knarr:node-disk", PROVISIONER, NODES)
+    yield from _grant("knarr:addons", ADDONS, subject("User", ADDONS_USER))
+    yield from _grant("knarr:proxy", component_roles.PROXY, *PROXY_SUBJECTS)
+    yield from _grant(PROXY_ON_DEMAND, (), *PROXY_SUBJECTS)
+    if has_hollow_nodes:
+        yield from _grant("knarr:hollow-nodes", component_roles.HOLLOW_NODES, subject("User", "system:hollow-nodes"))
+    yield _bind("knarr:kubelet-client", "system:kubelet-api-admin", subject("User", KUBELET_CLIENT_USER))
+    approval = "system:certificates.k8s.io:certificatesigningrequests"
+    yield _bind("knarr:node-bootstrap", f"{approval}:nodeclient", subject("Group", jointokens.GROUP))
+    yield _bind("knarr:node-certificate-rotation", f"{approval}:selfnodeclient", NODES)
+    yield rbac.ClusterRole(
+        metadata={"name": "knarr:metrics-reader", "labels": {f"{GROUP}/aggregate-to-view": "true"}},
+        rules=[rule("get list", "metrics.k8s.io", "pods")],
+    )
+    metadata = {"name": "knarr:node-settings", "namespace": apiservers.NAMESPACE}
+    yield rbac.Role(metadata=metadata, rules=[rule(READ, "", "configmaps", apiservers.NAME)])
+    reference = rbac.RoleRef(apiGroup=GROUP, kind="Role", name=metadata["name"])
+    yield rbac.RoleBinding(metadata=metadata, subjects=[NODES], roleRef=reference)
+
+
+def _grant(name: str, rules: Sequence[rbac.PolicyRule], *subjects: rbac.Subject) -> Iterator[Any]:
+    yield rbac.ClusterRole(metadata={"name": name}, rules=rules)
+    yield _bind(name, name, *subjects)
+
+
+def _bind(name: str, role: str, *subjects: rbac.Subject) -> rbac.ClusterRoleBinding:
+    reference = rbac.RoleRef(apiGroup=GROUP, kind="ClusterRole", name=role)
+    return rbac.ClusterRoleBinding(metadata={"name": name}, subjects=subjects, roleRef=reference)
+
+
+def _volume_policy() -> Iterator[Any]:
+    """NodeRestriction ignores volumes, since Kubernetes' nodes never write them."""
+    name = "node-disk.knarr.dev"
+    volumes = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["persistentvolumes"]}
+    writes = {"ruleWithOperations": {"operations": ["CREATE", "DELETE"], "rule": volumes}}
+    is_node = f"request.userInfo.username.startsWith('{nodecertificates.PREFIX}')"
+    spec = {
+        "matchConstraints": {"resourceRules": [writes]},
+        "matchConditions": [{"name": "by-a-node", "expression": is_node}],
+        "variables": [{"Name": "volume", "Expression": "object == null ? oldObject : object"}],
+        "validations": [
+            {"Expression": _IS_OWN_VOLUME, "message": "a node may write only volumes on its own disk"},
+            {
+                "Expression": "object == null ? oldObject.status.phase == 'Released' : has(object.spec.claimRef)",
+                "message": "a node may create a volume only for a claim, and delete it only after it is released",
+            },
+        ],
+    }
+    yield ValidatingAdmissionPolicy(metadata={"name": name}, spec=spec)
+    yield ValidatingAdmissionPolicyBinding(
+        metadata={"name": name}, spec={"policyName": name, "validationActions": ["Deny"]}
+    )
