@@ -132,7 +132,7 @@ def up(
 
 def _up_and_watch(session: Session, logs: Logs, creation: dict[str, Any]) -> int:
     """Run the edit loop, which always builds the images, and stop the containers after Ctrl-C."""
-    from ctl.compose.watch import Containers
+    from ctl.compose.watch import watch_target
     from ctl.projects.watch.loop import Loop
 
     def load(sources: set[Path]) -> Project:
@@ -142,7 +142,7 @@ def _up_and_watch(session: Session, logs: Logs, creation: dict[str, Any]) -> int
         fail("--watch replaces containers, so it cannot be used with --no-recreate")
     if any(creation[key] for key in ("policy", "recreates", "renews", "remove_orphans")):
         _create(session, **creation)
-    target = Containers(session, load, logs, creation["timeout"])
+    target = watch_target(session, load, logs, creation["timeout"])
     with suppress(KeyboardInterrupt):
         Loop(session.context).run(target)
     if target.is_started:

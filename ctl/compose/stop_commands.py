@@ -2,8 +2,6 @@
 
 from collections.abc import Sequence
 
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.prompts import confirm
 from ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command
 from ctl.lib.parsing import cli
@@ -13,7 +11,13 @@ from ctl.projects.compose.model import (
 )
 from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.project import Project
-from ctl.projects.engine.containers import Container, remove_container, run_in_reverse_order, stop_container
+from ctl.projects.engine.containers import (
+    Container,
+    remove_container,
+    remove_resource,
+    run_in_reverse_order,
+    stop_container,
+)
 
 
 @compose_command("down")
@@ -54,17 +58,17 @@ def down(
     filters = {"label": [f"{PROJECT}={name}"]}
     for network in client.get("/networks", filters=filters):
         if _is_owned(project, "networks", network["Name"]):
-            _remove(client, "network", network["Name"])
+            remove_resource(client, "network", network["Name"])
     if volumes and (project or not names):
         for volume in client.get("/volumes", filters=filters)["Volumes"] or ():
             if _is_owned(project, "volumes", volume["Name"]):
-                _remove(client, "volume", volume["Name"])
+                remove_resource(client, "volume", volume["Name"])
     images = {key: project.image_of(key) for key in project.services} if project else {}
     for service, image in (
         images or {container.service: container.summary["Image"] for container in containers}
     ).items():
         if rmi == "all" or (rmi and image == f"{name}-{service}".lower()):
-            _remove(client, "image", image)
+            remove_resource(client, "image", image)
 
 
 def _is_owned(project: Project | None, kind: ResourceKind, name: str) -> bool:
@@ -72,18 +76,6 @@ def _is_owned(project: Project | None, kind: ResourceKind, name: str) -> bool:
     return not project or any(
         resource["name"] == name and not resource.get("external") for resource in project.used(kind).values()
     )
-
-
-def _remove(client: Client, kind: str, name: str) -> None:
-    """Remove a network, volume or image, unless it is already removed or still in use."""
-    try:
-        client.delete(f"/{kind}s/{name}")
-        report_progress(f"{kind.title()} {name} Removed")
-    except DaemonError as err:
-        if err.status not in (403, 404, 409):
-            raise
-        if err.status != 404:
-            report_progress(f"{kind.title()} {name} is still in use")
 
 
 @compose_command("stop")

@@ -91,6 +91,17 @@ def load_application(
     return _with_builds(documents, project, selection.images, directory)
 
 
+def load_compose_project(selection: Selection, directory: Path, sources: set[Path]) -> Project | None:
+    """The Compose project, if it is itself the application. Raises CtlError."""
+    has_manifests = not all(_COMPOSE_FILE.fullmatch(Path(name).name) for name in selection.files)
+    if has_manifests or selection.values or selection.settings or selection.release or selection.images:
+        return None
+    sources.update(directory / name for name in NAMES if not selection.files)
+    if selection.files or os.environ.get("COMPOSE_FILE") or first_file(directory, NAMES, warn):
+        return load(Options(selection.files, profiles=selection.profiles), directory, os.environ, warn, (), sources)
+    return None
+
+
 def _convert(project: Project, sources: set[Path]) -> Application:
     if not project.services:
         fail("no service selected: activate a profile with --profile")

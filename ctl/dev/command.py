@@ -53,9 +53,17 @@ def dev(
         "--logs", multiple=True, metavar="SERVICE", help="Show only the logs of this service; repeatable."
     ),
     no_logs: bool = cli.option("--no-logs", help="Show no logs."),
+    run_on: str | None = cli.option(
+        "--run-on",
+        type=cli.choice("pods", "engine"),
+        help="Run a Compose project on pods, or on the Compose engine [where it exists, or keeps its meaning].",
+    ),
+    exec_service: str | None = cli.option(
+        "--exec", metavar="SERVICE", help="Run the command that follows -- in this service, and exit with its code."
+    ),
     verbose: bool = cli.option("--verbose", help="Show the output of all builds, and each object that is applied."),
     down: bool = cli.option("--down", help="Delete the objects that 'ctl dev' created from this directory, and exit."),
-    volumes: bool = cli.option("--volumes", help="With --down: also delete their volume claims, and the data in them."),
+    volumes: bool = cli.option("--volumes", help="With --down: also delete their volumes, and the data in them."),
 ) -> None:
     """Build the application in this directory, run it in the local cluster, and update it when you save a file.
 
@@ -69,6 +77,7 @@ def dev(
         ctl dev
         ctl dev -f k8s/
         ctl dev -f chart/ --values dev.yaml --set replicaCount=2
+        ctl dev --exec web -- python manage.py migrate
         ctl dev --down
     """
     if volumes and not down:
@@ -77,6 +86,10 @@ def dev(
         refuse_with("--down", {"-f": files, "-k": kustomization, "--image": images, "--profile": profiles})
         refuse_with("--down", {"--values": values, "--set": settings, "--release": release})
         refuse_with("--down", {"SERVICE": services, "--logs": logs, "--no-logs": no_logs})
+    if exec_service is not None:
+        refuse_with("--exec", {"--down": down, "--run-on": run_on, "--logs": logs, "--no-logs": no_logs})
+        if not services:
+            fail(f"--exec needs a command, such as: ctl dev --exec {exec_service} -- sh")
     if no_logs:
         refuse_with("--no-logs", {"--logs": logs})
     if "-" in files:
@@ -88,24 +101,42 @@ def dev(
         run_blocking(client.version())  # fail before the build if the cluster is stopped
         origin = Origin(Path.cwd(), context.current_namespace())
         objects = Objects(client, project_id(*origin), origin)
+        selection = Selection(
+            resolve_files(files, kustomization), images, profiles, services, values, settings, release
+        )
+        if exec_service is not None:
+            from ctl.dev.existing import run_in_service
+
+            return run_in_service(context, client, origin, selection, exec_service, services)
         if down:
-            return _take_down(context, client, objects, volumes)
+            return _take_down(context, client, objects, origin, volumes, run_on)
         with _exclusive(context.layout.state_dir, objects.project):
-            selection = Selection(
-                resolve_files(files, kustomization), images, profiles, services, values, settings, release
+            from ctl.dev.session import Display, develop
+
+            develop(
+                context, client, objects, selection, run_on or "", Display(logs if logs or no_logs else None, verbose)
             )
-            _develop(context, client, objects, selection, logs if logs or no_logs else None, verbose)
     finally:
         run_blocking(client.aclose())
 
 
-def _take_down(context: Context, client: Client, objects: Objects, with_claims: bool) -> None:
-    from ctl.dev.dashboard import delete_status
+def _take_down(
+    context: Context, client: Client, objects: Objects, origin: Origin, with_claims: bool, place: str | None
+) -> None:
+    """Delete the project in one ``place``, or in both."""
+    from ctl.dev.existing import find_engine, find_project
+    from ctl.dev.placement import ENGINE, PODS
+    from ctl.dev.web_status import WebStatus
     from ctl.projects.watch.images import Images
 
-    delete_status(client, objects.project, context.current_namespace())  # of a command that was killed
-    run_blocking(objects.delete_all(with_claims))
-    Images(context).remove_pinned(run_blocking(objects.images_in_use()), image_owner(objects.project))
+    WebStatus(client, objects.project, origin.namespace).delete()  # of a command that was killed
+    engine = find_engine(context, origin)
+    was_on_engine = engine and place != PODS and engine.remove_all(find_project(Selection()), with_claims)
+    was_on_pods = place != ENGINE and run_blocking(objects.delete_all(with_claims))
+    if not was_on_engine and not was_on_pods:
+        report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
+    used = run_blocking(objects.images_in_use()) | (engine.images_in_use() if engine else set())
+    Images(context).remove_pinned(used, image_owner(objects.project))
 
 
 @contextmanager
@@ -129,30 +160,3 @@ def _require_local_cluster(context: Context) -> None:
             f"ctl dev deploys only to the cluster of 'ctl up' in {context.layout.state_dir}, but "
             f"{context.target().server} is selected: omit --context, --server and --kubeconfig, or start that cluster"
         )
-
-
-def _develop(
-    context: Context,
-    client: Client,
-    objects: Objects,
-    selection: Selection,
-    logs: Sequence[str] | None,
-    is_verbose: bool,
-) -> None:
-    from ctl.dev.dashboard import Dashboard
-    from ctl.dev.target import Cluster
-    from ctl.projects.watch.loop import Loop
-
-    loop = Loop(context, is_quiet=not is_verbose, owner=image_owner(objects.project))
-    target = Cluster(context, client, objects, selection, loop)
-    dashboard = Dashboard(client, objects.project, context.current_namespace(), loop, target, logs)
-    try:
-        with loop.images.protected(image_owner(objects.project)), dashboard.attached(is_verbose):
-            loop.run(target)
-    except KeyboardInterrupt:
-        if target.is_deployed:
-            flag = f" -n {context.namespace}" if context.namespace else ""
-            report_progress(f"\nThe application keeps running. To delete it, run: ctl dev --down{flag}")
-        if target.is_deployed and (names := target.unsaved_services(loop.overlays)):
-            report_progress(f"Synced files of {', '.join(names)} are not in the image: a restarted pod will lose them.")
-        raise

@@ -4,7 +4,7 @@
 host, and changes the documents before each apply. For manifests it does nothing.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -28,6 +28,9 @@ from protos.k8s.apps_v1_pb2 import Deployment
 from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
+WAITING = "knarr.dev/waiting"
+"""Annotation of a paused workload, or of a Service whose workload is not applied yet: the reason, for ``ctl why``."""
+WAITING_FOR_BUILD = "waiting for a build"
 MOUNTED_FILES = "knarr.dev/mounted-files"
 """Annotation of pods: the inodes of their mounted files. An editor replaces a file, and a mount keeps the old one."""
 
@@ -71,18 +74,21 @@ class ComposeDeployment:
                 required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
                 template["spec"]["affinity"] = {"nodeAffinity": required}
             paths = [item["hostPath"]["path"] for item in volumes if "hostPath" in item]
-            if inodes := {path: inode for path in paths if (inode := _file_inode(path))}:
+            if inodes := {path: inode for path in paths if (inode := file_inode(path))}:
                 add_metadata(template, "annotations", MOUNTED_FILES, " ".join(map(str, inodes.values())))
                 self._inodes |= inodes
 
-    def hold(self, documents: Sequence[Data], workloads: Sequence[Workload]) -> None:
-        """Pause the workloads that wait for others."""
+    def hold(self, documents: Sequence[Data], workloads: Sequence[Workload], unbuilt: Collection[Key]) -> None:
+        """Pause the workloads that wait for others. Those that are ``unbuilt`` will not be applied."""
         self._workloads = {workload.key.name: workload for workload in workloads}
-        self._blocked = self._volumes.find_blocked(workloads) if self._placed else {}
+        applied = [workload for workload in workloads if workload.key not in unbuilt]
+        blocked = self._volumes.find_blocked(applied) if self._placed else {}
+        self._blocked = blocked | {key.name: WAITING_FOR_BUILD for key in unbuilt}
         self._waiting = self._find_waiting()
         for document in documents:
             if document["kind"] in HOLD_FIELDS and key_of(document).name in self._waiting:
                 document["spec"][HOLD_FIELDS[document["kind"]]] = True
+                add_metadata(document, "annotations", WAITING, self._waiting[key_of(document).name])
 
     def confirm(self) -> dict[Key, str]:
         """Record that the documents were applied, and return why each paused workload waits."""
@@ -93,7 +99,7 @@ class ComposeDeployment:
         """Whether a wait is over, or a mounted file was replaced. False while a newer application is not deployed."""
         if application is not self._placed:
             return False
-        is_replaced = any(_file_inode(path) not in (0, inode) for path, inode in self._inodes.items())
+        is_replaced = any(file_inode(path) not in (0, inode) for path, inode in self._inodes.items())
         self._is_due = self._is_due or is_replaced or (bool(self._waiting) and self._find_waiting() != self._waiting)
         return self._is_due or self._volumes.needs_apply()
 
@@ -167,7 +173,7 @@ class ComposeDeployment:
         return None
 
 
-def _file_inode(path: str) -> int:
+def file_inode(path: str) -> int:
     """The inode of a regular file; 0 for anything else."""
     with suppress(OSError):
         return Path(path).stat().st_ino if Path(path).is_file() else 0

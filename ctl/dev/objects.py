@@ -98,6 +98,8 @@ class Objects:
         """The class and the last document of each object that this process has applied."""
         self._postponed: dict[Key, Data] = {}
         self._retry_at = 0.0
+        self.kept: set[Key] = set()
+        """The objects that ``apply`` leaves as they are, although it does not get their documents."""
 
     async def ensure_namespace(self, name: str) -> None:
         """Create a namespace if it is missing."""
@@ -162,7 +164,7 @@ class Objects:
                 live = await self._find(type(from_json(document)), key)
                 self._check_owner(document, live, is_converted)
                 pending[key] = document, live
-        for key in sorted(self._applied.keys() - {*map(key_of, documents)}):
+        for key in sorted(self._applied.keys() - {*map(key_of, documents)} - self.kept):
             if live := await self._find(self._applied[key][0], key):
                 await self._delete_if_owned(live, with_claims=False)
                 if key.kind == "Service" and self._owns(live) and RESOURCE_POLICY not in live.metadata.annotations:
@@ -223,8 +225,8 @@ class Objects:
             return err.message.removeprefix("Internal error occurred: ")
         return ""
 
-    async def delete_all(self, with_claims: bool) -> None:
-        """Delete the objects that have the project's label."""
+    async def delete_all(self, with_claims: bool) -> bool:
+        """Delete the objects that have the project's label, and return whether there were any."""
         found = await self._own_objects()
         if stateful_sets := [obj for obj in found if isinstance(obj, StatefulSet)]:
             for stateful_set in stateful_sets:
@@ -234,8 +236,7 @@ class Objects:
         found = [obj for obj in found if not obj.metadata.ownerReferences]
         for obj in found:
             await self._delete_if_owned(obj, with_claims)
-        if not found:
-            report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
+        return bool(found)
 
     async def images_in_use(self) -> set[str]:
         """The images of all workloads after ``delete_all``, without those that the garbage collector will delete."""

@@ -10,16 +10,17 @@ from contextlib import suppress
 
 from control.client import Client, errors
 from ctl.client.context import Context
+from ctl.dev.logs import OLD_LINES, ServiceLogs
 from ctl.dev.workloads import PROJECT, REVISION
-from ctl.lib.console.prefixed_lines import PrefixedLines
 from ctl.lib.console.streams import exec_with_files
 from ctl.lib.errors import CtlError
 from protos.k8s.core_v1_pb2 import ContainerStatus, Pod
 from protos.knarr.stream_pb2 import ContainerRef, LogRequest
 
 RETRY_S = 1.0
-OLD_LINES = 5
-"""How much is shown of the log of a container that was already running."""
+KILL_S = 30
+"""How long a pod may take to disappear after its grace period."""
+DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
 
 
 def workload_name(pod: Pod) -> str:
@@ -32,6 +33,13 @@ def workload_name(pod: Pod) -> str:
     return owner.name.removesuffix(f"-{pod.metadata.labels.get('pod-template-hash', '')}")
 
 
+def main_container(pod: Pod) -> str:
+    """The name of the container that stands for the pod's service."""
+    names = [container.name for container in pod.spec.containers]
+    preferred = pod.metadata.annotations.get(DEFAULT_CONTAINER, ""), workload_name(pod)
+    return next((name for name in preferred if name in names), names[0])
+
+
 class Pods:
     """The pods with a project's label. ``on_change`` is called from the other thread."""
 
@@ -41,9 +49,7 @@ class Pods:
         """By UID. The mapping is replaced instead of changed, so that other threads can read it."""
         self.error: Exception | None = None
         """Why the pods are not known now."""
-        self.lines = PrefixedLines()
-        self.is_logged: Callable[[Pod], bool] = lambda pod: True
-        """Whether the log of a pod is shown now."""
+        self.lines = ServiceLogs()
         self._logs: dict[str, asyncio.Task[None]] = {}
         """By container ID."""
         self._old: set[str] | None = None
@@ -55,6 +61,10 @@ class Pods:
     def all(self) -> list[Pod]:
         """The pods that are not being deleted."""
         return [pod for pod in self._pods.values() if not pod.metadata.HasField("deletionTimestamp")]
+
+    def terminating(self) -> list[Pod]:
+        """The pods that are being deleted, and whose grace period is not long over."""
+        return [pod for pod in self._pods.values() if time.time() < pod.metadata.deletionTimestamp.seconds + KILL_S]
 
     def of_revision(self, revision: str) -> list[Pod]:
         """Those of ``all`` that were created from one version of a template."""
@@ -112,9 +122,7 @@ class Pods:
 
     async def _print_log(self, client: Client, pod: Pod, status: ContainerStatus, is_old: bool) -> None:
         """Print one container's log until it exits. After a lost connection, continue after the last line."""
-        name = pod.metadata.name + (
-            f"/{status.name}" if len(pod.spec.containers) + len(pod.spec.initContainers) > 1 else ""
-        )
+        name = workload_name(pod) + ("" if status.name == main_container(pod) else f"/{status.name}")
         self.lines.add_source(name)
         target = ContainerRef(namespace=pod.metadata.namespace, pod=pod.metadata.name, container=status.name)
         request = LogRequest(target=target, follow=True, tail_lines=OLD_LINES if is_old else None)
@@ -123,12 +131,12 @@ class Pods:
             with suppress(errors.ApiError):
                 async for chunk in client.log(request):
                     *lines, rest = (rest + chunk.data).split(b"\n")
-                    self.lines.write(name, lines if self.is_logged(pod) else [])
+                    self.lines.write(name, lines)
                     request.ClearField("tail_lines")
                     request.since_time_ns = (chunk.last_time_ns or time.time_ns()) + 1
             await asyncio.sleep(RETRY_S)
             if not self._is_running(pod.metadata.uid, status.containerID):
-                return self.lines.write(name, [rest] if rest and self.is_logged(pod) else [])
+                return self.lines.write(name, [rest] if rest else [])
 
     def _is_running(self, uid: str, container_id: str) -> bool:
         pod = self._pods.get(uid, Pod())

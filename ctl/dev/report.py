@@ -50,6 +50,7 @@ class _State:
     problem: str = ""
     """The text of the latest one."""
     is_complete: bool = False
+    announced: str = ""
     waiting: str = ""
     """Why it is on hold, if it is."""
 
@@ -66,6 +67,8 @@ class Reporter:
         self._urls: dict[Key, list[str]] = {}
         self._next_url_check = 0.0
         self._one_shots: Collection[str] = ()
+        self.outdated: Collection[str] = ()
+        """The names of the workloads that lack a saved change, or are not deployed yet. They are not called ready."""
 
     def expect(self, workloads: Sequence[Workload], documents: Sequence[Data], one_shots: Collection[str] = ()) -> None:
         """Follow what has just been applied. ``one_shots`` names the workloads that need not keep running."""
@@ -91,11 +94,15 @@ class Reporter:
         for state in self._states.values():
             self._check(state)
         servers = (state for state in self._states.values() if state.workload.key.kind != "Job")
-        has_problems = any(state.problems for state in self._states.values())
-        is_settled = all(state.is_ready or state.problems or (state.waiting and has_problems) for state in servers)
-        if self._unannounced and is_settled and time.monotonic() >= self._next_url_check:
+        is_blocked = bool(self.outdated) or any(state.problems for state in self._states.values())
+        is_settled = all(state.is_ready or state.problems or (state.waiting and is_blocked) for state in servers)
+        if self._unannounced and time.monotonic() >= self._next_url_check:
+            ready = [
+                pod for key, state in self._states.items() if state.is_ready for pod in self._pods.of_revision(key)
+            ]
             for key in [*self._unannounced]:
-                self._announce(key)
+                if is_settled or _serves(self._exposed[key], ready):
+                    self._announce(key)
             is_failing = math.inf in self._unannounced.values() or any(s.problems for s in self._states.values())
             self._next_url_check = time.monotonic() + (CHECK_S if is_failing else URL_CHECK_S)
 
@@ -113,6 +120,7 @@ class Reporter:
             "starting",
             [slot.service for slot in workload.slots],
             urls=[url for key in (*services, *routes) for url in self._urls.get(key, ())],
+            workload=workload.key,
             pods=sorted(meta.key(pod) for pod in pods),
         )
         if state.is_ready:
@@ -123,6 +131,12 @@ class Reporter:
 
     def _is_overdue(self, state: _State, pods: Sequence[Pod]) -> bool:
         """Whether a start takes too long. A pod that waits in an init container may wait for another workload."""
+        key = state.workload.key
+        if any(
+            (workload_name(old), old.metadata.namespace) == (key.name, key.namespace)
+            for old in self._pods.terminating()
+        ):
+            state.unready_since = time.monotonic()  # the new pods may need its name, ports or volumes
         waited_s = time.monotonic() - state.unready_since
         if not pods or not all(pod.spec.nodeName for pod in pods):
             return waited_s > SCHEDULING_S
@@ -141,13 +155,17 @@ class Reporter:
         unready = [pod for pod in pods if not _is_ready(pod)]
         is_complete = any(pod.status.phase == "Succeeded" or (may_complete and _has_completed(pod)) for pod in pods)
         is_running = not unready and (state.is_ready or len(pods) >= workload.replicas)
+        if workload.key.kind == "Deployment" and not state.is_ready and any(map(_is_ready, self._old_pods(workload))):
+            is_running = False  # the old code still gets requests
         is_done = is_complete if workload.key.kind == "Job" else is_running or (may_complete and is_complete)
         if is_done:
-            if pods and (not state.is_ready or is_complete > state.is_complete):
-                report_progress(f"{workload.key} " + ("has completed" if is_complete else "is ready"))
+            outcome = "has completed" if is_complete else "is ready"
+            if pods and outcome != state.announced and workload.key.name not in self.outdated:
+                report_progress(f"{workload.key} {outcome}")
+                state.announced = outcome
             state.is_ready, state.unready_since, state.problems, state.is_complete = True, now, set(), is_complete
             return
-        state.is_ready = False
+        state.is_ready, state.announced = False, ""
         if workload.key.kind == "StatefulSet":
             self._delete_stuck_pods(workload)
         failed = [pod for pod in unready if _has_failed(pod)]
@@ -199,8 +217,8 @@ class Reporter:
         try:
             urls = run_blocking(object_urls(context, [str(key)], True, 0))
         except (CtlError, errors.NotFound) as err:
-            if any(state.problems for state in self._states.values()):
-                self._unannounced[key] = None  # that problem has been reported: wait for its fix
+            if self.outdated or any(state.problems for state in self._states.values()):
+                self._unannounced[key] = None  # the cause is known: wait for it to end
             elif now > deadline or "port-forward" in str(err):
                 report_progress(f"Warning: {err}")
                 self._unannounced[key] = math.inf  # keep trying, without another warning

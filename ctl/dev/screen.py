@@ -4,7 +4,6 @@ The output stays in the terminal's history, as that of any command does. Each wr
 text, and draws them again.
 """
 
-import io
 import os
 import signal
 import termios
@@ -14,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stderr, suppress
 
 from ctl.lib.console.fd_output import write_all
+from ctl.lib.console.thread_output import LineWriter
 from ctl.lib.sanitize import cell
 
 DIM, RESET, ERASE_BELOW = "\x1b[2m", "\x1b[0m", "\x1b[J"
@@ -40,11 +40,19 @@ class Screen:
         with self._lock:
             up = f"\x1b[{self._drawn - 1}A" if self._drawn > 1 else ""
             erase = f"\r{up}{ERASE_BELOW}" if self._drawn else ""
-            shown = self._status[-max((os.get_terminal_size(2).lines or 24) // 2, 1) :]
+            shown = self._status[-self.space().lines :]
             status = "\n".join(map(cell, shown))
             status = status if os.environ.get("NO_COLOR") else f"{DIM}{status}{RESET}"
             self._drawn = len(shown)
             write_all(2, erase.encode() + lines + (f"{NO_WRAP}{status}{WRAP}".encode() if shown else b""))
+
+    def _write_text(self, lines: str) -> None:
+        self.write(f"{lines}\n".encode(errors="backslashreplace"))
+
+    def space(self) -> os.terminal_size:
+        """How much room the status has: half of the terminal."""
+        columns, lines = os.get_terminal_size(2)
+        return os.terminal_size((columns or 80, max((lines or 24) // 2, 1)))
 
     def show(self, status: Sequence[str]) -> None:
         """Replace the status lines."""
@@ -60,7 +68,7 @@ class Screen:
             stack.callback(_restore_terminal, termios.tcgetattr(0))
             tty.setcbreak(0)
             stack.callback(signal.signal, signal.SIGCONT, signal.signal(signal.SIGCONT, self._resume))
-            stack.enter_context(redirect_stderr(_Lines(self)))
+            stack.enter_context(redirect_stderr(LineWriter(self._write_text)))
             stack.callback(self.show, ())
             threading.Thread(target=_read_keys, args=(on_key,), name="keys", daemon=True).start()
             yield
@@ -83,17 +91,3 @@ def _read_keys(on_key: Callable[[str], None]) -> None:
         while data := os.read(0, 1024):
             if len(data) == 1:
                 on_key(data.decode(errors="replace"))
-
-
-class _Lines(io.StringIO):
-    """A text stream that passes on complete lines."""
-
-    def __init__(self, screen: Screen) -> None:
-        super().__init__()
-        self._screen, self._rest = screen, ""
-
-    def write(self, text: str) -> int:
-        lines, newline, self._rest = (self._rest + text).rpartition("\n")
-        if newline:
-            self._screen.write(f"{lines}\n".encode(errors="backslashreplace"))
-        return len(text)

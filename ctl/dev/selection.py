@@ -28,9 +28,9 @@ def select_services(application: Application, names: Collection[str]) -> Applica
     documents = [
         item
         for item in application.documents
-        if item not in dropped and (_selects(item, kept) or not _selects(item, dropped))
+        if item not in dropped and (selects(item, kept) or not selects(item, dropped))
     ]
-    unused = _providers(application, dropped) - _providers(application, kept)
+    unused = providers(application, dropped) - providers(application, kept)
     services = {name: service for name, service in project.services.items() if name not in unused}
     inactive = project.inactive | {name: project.services[name] for name in unused}
     project = replace(project, model={**project.model, "services": services}, inactive=inactive)
@@ -44,12 +44,13 @@ def require_known(names: Collection[str], documents: Sequence[Data]) -> None:
         fail(f"there is no service {unknown[0]}: the application has {', '.join(known) or 'none'}")
 
 
-def _providers(application: Application, workloads: Sequence[Data]) -> set[str]:
+def providers(application: Application, workloads: Sequence[Data]) -> set[str]:
+    """The services that provide the images of the workloads."""
     containers = (item for workload in workloads for item in containers_of(template_of(workload) or {}))
     return {*filter(None, (application.service_of(item) for item in containers if {"name", "image"} <= item.keys()))}
 
 
-def _selects(document: Data, workloads: Sequence[Data]) -> bool:
+def selects(document: Data, workloads: Sequence[Data]) -> bool:
     """Whether the document is a Service for the pods of one of the workloads."""
     selector = (document.get("spec") or {}).get("selector") if document["kind"] == "Service" else None
     labels = (((template_of(item) or {}).get("metadata") or {}).get("labels") or {} for item in workloads)

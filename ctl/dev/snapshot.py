@@ -8,10 +8,10 @@ import io
 import json
 import posixpath
 import tempfile
-from contextlib import redirect_stdout
 from pathlib import Path
 
 from ctl.client.context import Context
+from ctl.lib.console.thread_output import redirect_thread_stdout
 from ctl.projects.compose.build import run_build
 from ctl.projects.watch.overlay import Entries, archive, copied
 
@@ -26,7 +26,7 @@ def build_snapshot(context: Context, base: str, user: str, entries: Entries, tag
     }
     owner = f"--chown={user} " if user else ""
     lines = [f"FROM {base}", *(f"COPY {owner}{_arguments(f'{n}/', f'{root}/')}" for n, root in enumerate(roots))]
-    with tempfile.TemporaryDirectory() as scratch, redirect_stdout(io.StringIO()):
+    with tempfile.TemporaryDirectory() as scratch, redirect_thread_stdout(io.StringIO()):
         dockerfile, tar = Path(scratch, "Dockerfile"), Path(scratch, "context.tar")
         dockerfile.write_text("\n".join(lines))
         tar.write_bytes(archive(sources))

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from copy import deepcopy
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,15 +20,16 @@ from control.client import Client, errors
 from ctl.client.context import Context
 from ctl.client.objects.charts import Release
 from ctl.client.objects.discovery import KindDiscovery
-from ctl.dev.application import Selection, load_application
-from ctl.dev.compose import ComposeDeployment
-from ctl.dev.objects import Objects
+from ctl.dev.application import Application, Selection, load_application
+from ctl.dev.compose import WAITING, WAITING_FOR_BUILD, ComposeDeployment
+from ctl.dev.objects import WEBHOOK_KINDS, Objects
 from ctl.dev.origin import image_owner
 from ctl.dev.pods import Pods
 from ctl.dev.report import Reporter
-from ctl.dev.selection import select_services
+from ctl.dev.selection import providers, select_services, selects
 from ctl.dev.snapshot import build_snapshot
-from ctl.dev.workloads import Slot, Version, Workload, containers_of, key_of, prepare, template_of
+from ctl.dev.status import ServiceStatus
+from ctl.dev.workloads import CHART, Slot, Version, Workload, add_metadata, containers_of, key_of, prepare, template_of
 from ctl.lib.errors import fail
 from ctl.projects.compose.build_order import full_name
 from ctl.projects.compose.convert import object_name
@@ -71,17 +73,17 @@ class Cluster:
         self._present: dict[str, Entries] = {}
         """What each running container has of its service's overlay, by ID."""
         self._workloads: list[Workload] = []
+        self._held: Collection[str] = ()
+        """The services that wait for a build. Their workloads stay as they are."""
+        self._needs_check = False
+        self._deployed: Application | None = None
+        self.logs, self._delays = self._pods.lines, loop.delays
         self.is_deployed = False
 
     @property
     def pods(self) -> Pods:
         """The pods of the application."""
         return self._pods
-
-    @property
-    def reporter(self) -> Reporter:
-        """What knows the state of its workloads."""
-        return self._reporter
 
     def load(self, sources: set[Path]) -> Project:
         """See ``Target``."""
@@ -100,25 +102,27 @@ class Cluster:
             self._prefer_local_images(application.documents)
         self._defined = {*map(key_of, application.documents)}
         self._application = select_services(application, self._selection.services)
+        for document in filter(template_of, self._application.documents):
+            self.logs.add_source(key_of(document).name)
         return self._application.project
 
-    def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None) -> None:
+    def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
         """See ``Target``."""
         project = self._application.project
         if rebuilt is None:
             run_blocking(self._objects.ensure_namespace(self._context.current_namespace()))
-            self._versions.clear()
+            self._versions = {name: version for name, version in self._versions.items() if name in held}
             if not self.is_deployed:
                 run_blocking(self._objects.recover(self._application.documents, self._defined))
-        built = (name for name, service in project.services.items() if "build" in service)
-        changed = {full_name(project.image_of(name)) for name in (built if rebuilt is None else rebuilt)}
-        for name in project.services:
+        self._held = held
+        for name in (name for name in project.services if name not in held and (rebuilt is None or name in rebuilt)):
             synced = {target for replica in self._replicas(name) for target in self._present.get(replica.id, ())}
             self._restarts[name] += bool(synced - {*overlays[name].entries})  # the image may be the same as before
-            is_changed = full_name(project.image_of(name)) in changed
-            if is_changed or (rebuilt is None and "develop" in project.services[name]):
+            if full_name(project.image_of(name)) in self._pinned or "develop" in project.services[name]:
                 self._update_version(name, overlays[name])
-        self._apply(checks_all=rebuilt is None)
+        self._needs_check |= rebuilt is None
+        self._deployed = self._application
+        self._apply()
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
         """See ``Target``."""
@@ -139,7 +143,8 @@ class Cluster:
             raise self._pods.error.with_traceback(None)
         running = {status.containerID for pod in self._pods.all() for status in pod.status.containerStatuses}
         self._present = {key: entries for key, entries in self._present.items() if key in running}
-        for name in self._versions:
+        delays = self._delays()
+        for name in [name for name in self._versions if name not in delays]:  # a replacement would get a newer image
             new = [replica for replica in self._replicas(name) if replica.id and replica.id not in self._present]
             if new and self._update_replicas(name, overlays[name], new):
                 for replica in new:
@@ -147,7 +152,21 @@ class Cluster:
         run_blocking(self._objects.apply_postponed())
         if self._compose.needs_apply(self._application):
             self._apply()
+        self._reporter.outdated = {key_of(document).name for document in self._workloads_of(delays)}
         self._reporter.poll()
+
+    def statuses(self) -> list[ServiceStatus]:
+        """The state of each workload, also of those that are not deployed yet."""
+        reported, statuses = {status.workload: status for status in self._reporter.statuses()}, []
+        for document in filter(template_of, self._application.documents):
+            key, images = key_of(document), sorted(providers(self._application, [document]))
+            if key in reported or self._needs_check or not self.is_deployed or {*images} & {*self._held}:
+                status = reported.get(key) or ServiceStatus(key.name, "starting", workload=key)
+                statuses.append(replace(status, images=images))
+        return statuses
+
+    def retry(self, names: Collection[str]) -> None:
+        """Nothing to do: the kubelet retries pulls and starts."""
 
     def restart(self, overlays: Overlays, names: Collection[str]) -> None:
         """Replace the pods of these workloads. Raises NeedsRebuild."""
@@ -160,9 +179,10 @@ class Cluster:
         for service in dict.fromkeys(slot.service for workload in workloads for slot in workload.slots):
             self._replace_pods(service, overlays[service], "")
 
-    def unsaved_services(self, overlays: Overlays) -> list[str]:
-        """The services whose containers have files that their images lack."""
-        return [name for name in self._snapshots if overlays[name].missing_from(self._snapshots[name])]
+    def leave(self, overlays: Overlays) -> None:
+        """After the loop has stopped, name the services whose containers have files that their images lack."""
+        if names := [name for name in self._snapshots if overlays[name].missing_from(self._snapshots[name])]:
+            report_progress(f"Synced files of {', '.join(names)} are not in the image: a restarted pod will lose them.")
 
     def _update_version(self, name: str, overlay: Overlay) -> None:
         project = self._application.project
@@ -194,14 +214,32 @@ class Cluster:
             used += [image.name for image in self._pinned.values()] + [item.image for item in self._versions.values()]
             self._images.remove_pinned(used)
 
-    def _apply(self, checks_all: bool = False) -> None:
+    def _workloads_of(self, services: Collection[str]) -> list[Data]:
+        workloads = filter(template_of, self._application.documents) if services else ()
+        return [document for document in workloads if providers(self._application, [document]) & {*services}]
+
+    def _apply(self) -> None:
+        if self._deployed is not self._application:  # it was loaded again, and its deployment follows
+            return
         application = self._application
-        documents = deepcopy(application.documents)
+        documents, checks_all = deepcopy(application.documents), self._needs_check
+        held = self._workloads_of(self._held)
+        if any(map(_needs_all_workloads, documents)):
+            if self._workloads_of({*self._held} - self._versions.keys()):
+                return
+            held = []  # they keep their previous images
+        kept = self._objects.kept = {*map(key_of, held)}
         self._compose.place(application, documents, self._versions, checks_all)
         workloads = prepare(documents, self._objects.project, application.service_of, self._versions)
-        self._compose.hold(documents, workloads)
+        self._compose.hold(documents, workloads, kept)
+        documents = [document for document in documents if key_of(document) not in kept]
+        for service in (document for document in documents if selects(document, held)):
+            add_metadata(service, "annotations", WAITING, WAITING_FOR_BUILD)
+        workloads = [new for new in workloads if new.key not in kept] + [
+            old for old in self._workloads if old.key in kept
+        ]
         run_blocking(self._objects.apply(documents, application.is_converted, checks_all))
-        self._workloads, self.is_deployed = workloads, True
+        self._workloads, self.is_deployed, self._needs_check = workloads, True, False
         self._reporter.expect(workloads, documents, application.possible_one_shots())
         self._reporter.expect_waiting(self._compose.confirm())
 
@@ -268,6 +306,11 @@ class Cluster:
                 report_progress(
                     f"Warning: the command of sync+exec exited with code {code} in {replica.pod.metadata.name}"
                 )
+
+
+def _needs_all_workloads(document: Data) -> bool:
+    """A chart is installed as a whole, and a webhook without its server could reject that server."""
+    return document["kind"] in WEBHOOK_KINDS or CHART in (document["metadata"].get("annotations") or {})
 
 
 def _fits_in_image(target: str, entry: Entry, slot: Slot) -> bool:

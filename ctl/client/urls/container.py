@@ -1,11 +1,22 @@
 """The published ports of a Docker container."""
 
+from collections.abc import Mapping
 from typing import Any
 
 from ctl.client.docker.engine import Client, path_of
 from ctl.client.urls.model import NotReady, Socket, Target, scheme_of
 from ctl.lib.errors import CtlError
 from ctl.local.host.port_forwarder.plan import ANY
+
+
+def published_targets(details: Mapping[str, Any]) -> dict[int, Target]:
+    """The targets of an inspected container, by its own TCP port. Pure."""
+    ports: dict[str, Any] = details["NetworkSettings"]["Ports"] or {}
+    published = {int(port[:-4]): bindings for port, bindings in ports.items() if port.endswith("/tcp") and bindings}
+    return {
+        port: Target(scheme_of(port), tuple(Socket(item["HostIp"] or ANY, int(item["HostPort"])) for item in bindings))
+        for port, bindings in sorted(published.items())
+    }
 
 
 class Container:
@@ -21,14 +32,9 @@ class Container:
             raise NotReady("is restarting")
         if container["State"]["Status"] != "running":
             raise CtlError(f"container {self._name} is not running: its state is {container['State']['Status']}")
-        ports: dict[str, Any] = container["NetworkSettings"]["Ports"] or {}
-        published = {int(port[:-4]): bindings for port, bindings in ports.items() if port.endswith("/tcp") and bindings}
-        if not published:
+        if not (published := published_targets(container)):
             raise CtlError(f"container {self._name} publishes no TCP port: create it with -p, such as -p 8080:80")
-        return [
-            Target(scheme_of(port), tuple(Socket(item["HostIp"] or ANY, int(item["HostPort"])) for item in bindings))
-            for port, bindings in sorted(published.items())
-        ]
+        return [*published.values()]
 
     async def check_backends(self, target: Target) -> str:
         """A container has none."""

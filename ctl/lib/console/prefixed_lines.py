@@ -10,7 +10,7 @@ from ctl.lib.console.fd_output import write_all
 
 COLORS = (36, 33, 32, 35, 34)
 SOURCES_MAX = 1000
-"""How many sources keep their color. Under ``ctl dev``, each new pod is a new source."""
+"""How many sources keep their color."""
 
 
 class PrefixedLines:

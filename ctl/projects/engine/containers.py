@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ctl.client.docker.container_rows import name_of
 from ctl.client.docker.engine import Client
+from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.streams import execute
 from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose.labels import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE
@@ -18,7 +19,7 @@ from ctl.projects.compose.model import (
     HookKind,
     Service,
 )
-from ctl.projects.compose.progress import report_progress
+from ctl.projects.compose.progress import report_detail, report_progress
 from ctl.projects.compose.project import Project
 from ctl.projects.engine.engine_requests import exec_body, project_of
 
@@ -90,13 +91,25 @@ def stop_container(client: Client, container: Container, timeout: int | None, pr
             report_progress(f"Warning: {err}")
     if container.is_up:
         client.post(f"{container.path}/stop", t=timeout)
-        report_progress(f"Container {container.name} Stopped")
+        report_detail(f"Container {container.name} Stopped")
 
 
 def remove_container(client: Client, container: Container, volumes: bool = False) -> None:
     """Remove a container, and with ``volumes`` its anonymous volumes."""
     client.delete(container.path, force=True, v=volumes)
-    report_progress(f"Container {container.name} Removed")
+    report_detail(f"Container {container.name} Removed")
+
+
+def remove_resource(client: Client, kind: str, name: str) -> None:
+    """Remove a network, volume or image, unless it is already removed or still in use."""
+    try:
+        client.delete(f"/{kind}s/{name}")
+        report_progress(f"{kind.title()} {name} Removed")
+    except DaemonError as err:
+        if err.status not in (403, 404, 409):
+            raise
+        if err.status != 404:
+            report_progress(f"{kind.title()} {name} is still in use")
 
 
 def run_hooks(client: Client, container: Container, service: Service, kind: HookKind) -> None:

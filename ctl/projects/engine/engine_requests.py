@@ -11,7 +11,7 @@ from typing import Any
 
 from ctl.client.docker.config import BIND_RECURSIVE
 from ctl.lib.errors import fail
-from ctl.projects.compose.labels import DEPENDS_ON, FILES, HASH, LABEL, ONE_OFF, PROJECT, SERVICE
+from ctl.projects.compose.labels import DEPENDS_ON, DIRECTORY, FILES, HASH, LABEL, ONE_OFF, PROJECT, SERVICE
 from ctl.projects.compose.model import (
     BindOptions,
     Hook,
@@ -164,7 +164,7 @@ def _labels(project: Project, name: str, service: Service) -> dict[str, str]:
         HASH: sha256(json.dumps(settings, sort_keys=True).encode()).hexdigest(),
         DEPENDS_ON: ",".join(f"{k}:{v['condition']}:{json.dumps(v.get('restart', False))}" for k, v in dependencies),
         FILES: ",".join(map(str, project.files)),
-        f"{PROJECT}.working_dir": str(project.directory),
+        DIRECTORY: str(project.directory),
     }
 
 

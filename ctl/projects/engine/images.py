@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from contextlib import redirect_stdout
 from typing import TYPE_CHECKING
 
 from ctl.client.docker.engine import Client
 from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.pull import pull
+from ctl.lib.console.thread_output import redirect_thread_stdout
 from ctl.projects.compose.build import build
 from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.project import Project
@@ -54,5 +54,5 @@ def ensure_images(
         ):
             report_progress(f"Image {reference} Pulling")
             pull(client, reference, project.platform_of(service), quiet_pull)
-    with redirect_stdout(sys.stderr):  # stdout is for the containers
+    with redirect_thread_stdout(sys.stderr):  # stdout is for the containers
         build(context, project, unbuilt)

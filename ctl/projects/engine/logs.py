@@ -28,7 +28,7 @@ class Logs:
 
     def __init__(self, client: Client, has_prefix: bool = True, has_color: bool = True, **query: object) -> None:
         self._client, self._query = client, query
-        self._lines = PrefixedLines(has_prefix, has_color)
+        self.lines = PrefixedLines(has_prefix, has_color)
         self._names: list[str] = []
         self._exits: queue.Queue[tuple[Container, int] | BaseException] = queue.Queue()
         self._ended = 0
@@ -41,10 +41,15 @@ class Logs:
         """Like ``add``, but print each exit instead of passing it to ``ends``, and continue after the next start."""
         self._start(self._read_all_runs, container, since, is_shown)
 
+    def add_as(self, name: str, container: Container, query: Mapping[str, object]) -> None:
+        """Print a log under the name of a known source until the container is removed, and report no exit."""
+        arguments = container, name, {**self._query, **query}, True, False
+        threading.Thread(target=self._read_all_runs, args=arguments, daemon=True).start()
+
     def _start(self, read: Callable[..., None], container: Container, since: float | None, is_shown: bool) -> None:
         name = container.name.removeprefix(f"{container.labels[PROJECT]}-")
         self._names.append(name)
-        self._lines.add_source(name)
+        self.lines.add_source(name)
         query = self._query | ({"since": since} if since else {})
         threading.Thread(target=read, args=(container, name, query, is_shown), daemon=True).start()
 
@@ -64,14 +69,17 @@ class Logs:
             is_removed = isinstance(err, DaemonError) and err.status in (404, 409)
             self._exits.put((container, 0) if is_removed else err)
 
-    def _read_all_runs(self, container: Container, name: str, query: dict[str, Any], is_shown: bool) -> None:
+    def _read_all_runs(
+        self, container: Container, name: str, query: dict[str, Any], is_shown: bool, reports_exits: bool = True
+    ) -> None:
         last_start = None
         while True:
             try:
                 if self._client.inspect_container(container.path)["State"]["StartedAt"] != last_start:
                     state = self._read_until_exit(container, name, query, is_shown)
                     last_start = state["StartedAt"]
-                    report_progress(f"{name} exited with code {state['ExitCode']}")
+                    if reports_exits:
+                        report_progress(f"{name} exited with code {state['ExitCode']}")
             except CtlError as err:  # the engine may come back
                 if isinstance(err, DaemonError) and err.status == 404:
                     return
@@ -96,5 +104,5 @@ class Logs:
         partial = {1: b"", 2: b""}
         for stream, data in self._client.open("GET", f"{container.path}/logs", stdout=1, stderr=1, **query).frames(tty):
             *lines, partial[stream] = (partial[stream] + data).split(b"\n")
-            self._lines.write(name, lines)
-        self._lines.write(name, [rest for rest in partial.values() if rest])
+            self.lines.write(name, lines)
+        self.lines.write(name, [rest for rest in partial.values() if rest])

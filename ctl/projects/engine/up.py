@@ -7,7 +7,7 @@ import re
 import tarfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Literal
 
@@ -17,7 +17,7 @@ from ctl.lib.console.text_files import read_text
 from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose import labels
 from ctl.projects.compose.model import ResourceKind, Service
-from ctl.projects.compose.progress import report_progress, warn_unsupported_keys
+from ctl.projects.compose.progress import report_detail, report_progress, warn_unsupported_keys
 from ctl.projects.compose.project import RESOURCES, Project, replicas_of
 from ctl.projects.compose.schema import Data
 from ctl.projects.engine import engine_requests
@@ -47,11 +47,17 @@ _SHARED_NAMESPACES: tuple[Literal["network_mode", "ipc", "pid"], ...] = ("networ
 class Up:
     """The steps of ``up`` for the selected services of a project. Each raises CtlError."""
 
-    def __init__(self, client: Client, project: Project, timeout: int | None = None) -> None:
+    def __init__(
+        self, client: Client, project: Project, timeout: int | None = None, started: Collection[str] = ()
+    ) -> None:
+        """``started`` are services that were started earlier. Their conditions are awaited too."""
+        self._awaited = {*project.services, *started}
         self._client, self._project, self._timeout = client, project, timeout
         self._graph = {name: service.get("depends_on", {}) for name, service in project.services.items()}
-        self._replaced: set[str] = set()
+        self.replaced: set[str] = set()
         """The services whose containers were recreated."""
+        self.resource_labels: dict[str, str] = {}
+        """Additional labels of new networks and volumes."""
         self.cancelled = threading.Event()
         """Cancels all waits, and prevents further containers from being created or started."""
         self._changes, self._changed = 0, threading.Condition()
@@ -101,9 +107,10 @@ class Up:
                 elif resource.get("external"):
                     fail(f"external {kind} {name} not found: create it with 'ctl container {kind} create {name}'")
                 else:
+                    body["Labels"] |= self.resource_labels
                     if warning := self._client.post(f"/{kind}s/create", body).get("Warning"):
                         report_progress(f"Warning: {kind} {name}: {warning}")
-                    report_progress(f"{kind.title()} {name} Created")
+                    report_detail(f"{kind.title()} {name} Created")
 
     def create(self, recreates: Callable[[str], bool | None] = lambda name: None, renews_volumes: bool = False) -> None:
         """Scale each service to its replica count, and recreate containers whose settings or image have changed.
@@ -131,7 +138,7 @@ class Up:
             body["Labels"][labels.NUMBER] = str(number)
             if index >= len(existing):
                 self.create_container(container_name, service, body)
-                report_progress(f"Container {container_name} Created")
+                report_detail(f"Container {container_name} Created")
                 continue
             old = existing[index]
             has_changed = any(old.labels.get(label) != body["Labels"][label] for label in (labels.HASH, labels.IMAGE))
@@ -162,8 +169,8 @@ class Up:
             self._client.delete(f"/containers/{new}")
             raise
         self._client.post(f"/containers/{new}/rename", name=name)
-        self._replaced.add(old.service)
-        report_progress(f"Container {name} Recreated")
+        self.replaced.add(old.service)
+        report_detail(f"Container {name} Recreated")
 
     def body_of(self, name: str, service: Service, aliases: list[str]) -> Data:
         """The request body that creates a container, with references to other services resolved to containers."""
@@ -181,8 +188,13 @@ class Up:
         service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
         body = engine_requests.container_body(self._project, name, service, aliases)
         warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
+        body["Image"] = self.image_of(name)
         body["Labels"][labels.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
         return body
+
+    def image_of(self, name: str) -> str:
+        """The image of a service's new containers."""
+        return self._project.image_of(name)
 
     def _with_profile(self, option: str) -> str:
         """The engine expects the content of a seccomp profile instead of its path."""
@@ -223,13 +235,13 @@ class Up:
         def start_service(name: str) -> None:
             service = self._project.services[name]
             self.wait_for_dependencies(service)
-            restarts = name in self._project.restarted_with(self._replaced)
+            restarts = name in self._project.restarted_with(self.replaced)
             for container in self._containers(name):
                 since, starts = time.time(), restarts or not container.is_up
                 with self._changing(name):
                     if starts:
                         self._client.post(f"{container.path}/{'restart' if container.is_up else 'start'}")
-                    report_progress(f"Container {container.name} {'Started' if starts else 'Running'}")
+                    report_detail(f"Container {container.name} {'Started' if starts else 'Running'}")
                     follow(container, since)
                 if starts:
                     run_hooks(self._client, container, service, "post_start")
@@ -240,7 +252,7 @@ class Up:
         """Wait until the selected services that ``service`` depends on meet their conditions."""
         for other, dependency in service.get("depends_on", {}).items():
             try:
-                if other in self._graph and dependency["condition"] != "service_started":
+                if other in self._awaited and dependency["condition"] != "service_started":
                     self._wait(other, dependency["condition"])
             except CtlError as err:
                 if dependency["required"]:

@@ -9,6 +9,7 @@ have deployed its images yet, so it protects them with an abstract socket, which
 import json
 import re
 import socket
+import threading
 from collections.abc import Awaitable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, TypeVar
@@ -49,6 +50,7 @@ class Images:
         self._built: dict[str, str] = {}
         self._replaced: set[str] = set()
         self._owner = ""
+        self._lock = threading.Lock()
 
     @contextmanager
     def protected(self, owner: str) -> Iterator[None]:
@@ -96,11 +98,12 @@ class Images:
                             _call(endpoint, "Remove", pb.RemoveRequest(image=name, force=owner == deleted_owner))
 
     def record_build(self, name: str) -> None:
-        """Remember that this process built the image ``name``."""
+        """Remember that this process built the image ``name``. Any thread may call it."""
         if image := self.find(name):
-            self._replaced.add(self._built.get(name, image.id))
-            self._built[name] = image.id
-            self._replaced -= {*self._built.values()}
+            with self._lock:
+                self._replaced.add(self._built.get(name, image.id))
+                self._built[name] = image.id
+                self._replaced -= {*self._built.values()}
 
     def prune(self) -> None:
         """Remove the images that this process built and replaced, unless they have another name or a container."""
@@ -108,7 +111,7 @@ class Images:
             for endpoint in (self._endpoint, *self._context.neighbors()):
                 with suppress(CtlError):
                     _call(endpoint, "Prune", pb.PruneRequest(images=sorted(self._replaced)))
-        with suppress(CtlError):  # the next call tries again
+        with self._lock, suppress(CtlError):  # the next call tries again
             self._replaced = set(filter(self.find, self._replaced))
 
 

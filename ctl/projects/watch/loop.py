@@ -1,48 +1,49 @@
 """The edit loop: turns changes of files into builds, deployments and syncs.
 
-The loop records what is still to do, and removes a step only when it has succeeded. After a failure it prints the
-error, and the next change tries again.
+The loop records for each service what is still to do, and removes a step only when it has succeeded. After a failure it
+prints the error, and the next change tries again. Builds run in threads (``builder.py``), and a service is deployed as
+soon as the builds that it needs have ended (``dependencies.py``). So a slow or failed build delays no other service.
 
 | a change to | is recorded as | and causes |
 | --- | --- | --- |
 | a Compose file, env file or manifest | ``_needs_load`` | a load, a build of all images, and a deployment |
-| a file of a ``rebuild`` rule, or a Dockerfile | ``_unbuilt`` | a build of the service's image, and a deployment |
+| a file of a ``rebuild`` rule, or a Dockerfile | a queued build | a build of the service's image, and a deployment |
 | a file of a ``sync`` rule | an entry in the service's overlay | a copy to its containers |
+| the same, until a build is deployed | ``_deferred`` | the same, afterwards: the build may have missed it |
 
 The overlay of a service is all that was synced since its last build. The target keeps each container equal to its image
 plus the overlay, also a container that starts later. So a restart never brings back old files.
 """
 
 import gc
-import io
 import queue
-import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stdout, suppress
-from dataclasses import dataclass, replace
+from contextlib import contextmanager, suppress
+from functools import partial
 from os.path import relpath
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from ctl.client.context import Context
 from ctl.lib.errors import CtlError, explain
-from ctl.projects.compose.build import build
-from ctl.projects.compose.build_order import bases_of, full_name, in_build_order, sharing_build, with_dependents
 from ctl.projects.compose.model import Hook
 from ctl.projects.compose.progress import report_progress, warn
 from ctl.projects.compose.project import Project
+from ctl.projects.watch.builder import Builder
+from ctl.projects.watch.dependencies import awaited_build, users_of
+from ctl.projects.watch.extension import Extension
 from ctl.projects.watch.files import Change, Watcher
-from ctl.projects.watch.images import Image, Images, draft_name
+from ctl.projects.watch.images import Images
 from ctl.projects.watch.overlay import Overlay
 from ctl.projects.watch.rules import RELOAD, Rule, reload_rules, rules_of
 
 POLL_S = 0.5
 PRUNE_S = 60.0
 NAMES_SHOWN = 3
-OUTPUT_LINES = 40
-"""How much of the output of a failed build is shown, if builds are quiet."""
+GATHER_S = 5.0
+"""How long the deployment after a load waits for all builds, so that cached ones are deployed in a single step."""
 
 Overlays = Mapping[str, Overlay]
 """By service."""
@@ -56,14 +57,11 @@ class NeedsRebuild(CtlError):
         self.service = service
 
 
-@dataclass(frozen=True)
-class Build:
-    """The last build of a service's image. ``finished_at`` is a Unix time, or 0; ``error`` includes the output."""
+class Delay(NamedTuple):
+    """Why a service does not run its saved code."""
 
-    is_running: bool = False
-    finished_at: float = 0
-    seconds: float = 0
-    error: str = ""
+    reason: str
+    is_failure: bool = False
 
 
 class Target(Protocol):
@@ -72,9 +70,9 @@ class Target(Protocol):
     def load(self, sources: set[Path]) -> Project:
         """Read the project. Add the files that define it to ``sources``, also those that are missing or invalid."""
 
-    def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None) -> None:
-        """Run the project with its current images. ``rebuilt`` are the services whose images may have changed, or None
-        after a load. A sync of an earlier run must not survive the first call."""
+    def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
+        """Run the project with its current images, but leave the services ``held`` as they are. ``rebuilt`` are those
+        that have a new image or are no longer held, or None after a load. A sync of an earlier run must not survive."""
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
         """Bring a service's containers up to date, then run ``hooks`` in them or restart them. Raises NeedsRebuild."""
@@ -91,27 +89,29 @@ class Loop:
     """
 
     def __init__(self, context: Context, prunes: bool = True, is_quiet: bool = False, owner: str = "") -> None:
-        self._owner = owner
-        self.pinned: dict[str, Image] = {}
-        """The last build of each image, by its ``full_name``."""
+        self._prunes = prunes
+        self.images = Images(context)
+        self.builder = Builder(context, self.images, owner, is_quiet, self.wake)
+        self.pinned = self.builder.pinned
+        self.extension = Extension()
+        self.error = ""
+        """Why the project cannot be loaded or deployed."""
         self.on_prune: Callable[[], object] = lambda: None
         """Called when unused images should be removed."""
-        self._context, self._prunes, self._is_quiet = context, prunes, is_quiet
-        self.builds: dict[str, Build] = {}
-        self.error = ""
-        """Why the project cannot be loaded, built or deployed."""
         self.on_change: Callable[[], object] = lambda: None
-        """Called when ``builds``, ``error`` or the target's state may have changed."""
+        """Called when a build, ``error`` or the target's state may have changed."""
         self._calls: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
-        self.images = Images(context)
         self._events: queue.SimpleQueue[set[Path] | CtlError] = queue.SimpleQueue()
         self._watcher = Watcher(self._events.put)
         self.overlays: dict[str, Overlay] = defaultdict(Overlay)
         self._sources: set[Path] = set()
         self._rules: list[Rule] = []
-        self._needs_load = self._needs_full_deploy = False
+        self._needs_load = self._needs_rules = self._needs_full_deploy = False
         self._unbuilt: set[str] = set()
+        """The services whose images have not been built since the last load."""
         self._undeployed: set[str] = set()
+        self._deferred: list[Change] = []
+        self._sync_errors: dict[str, str] = {}
         self._poll_error = ""
 
     def wake(self) -> None:
@@ -124,9 +124,22 @@ class Loop:
         self.wake()
 
     def rebuild(self, names: Collection[str] | None) -> None:
-        """Build these services again, besides retrying what has failed. None reloads and deploys everything."""
-        self._needs_load |= names is None and not self.error
-        self._unbuilt |= {name for name in names or () if "build" in self._project.services.get(name, {})}
+        """Build the images of these services again. None retries what has failed, or else reloads everything."""
+        if names is None:
+            self._needs_load |= not (self.error or self.builder.failed)
+            return self.builder.request(self.builder.failed)
+        self.builder.request(self.builder.builds().keys() & {*names, *users_of(self._project, names)})
+
+    def delays(self) -> dict[str, Delay]:
+        """The services that do not run their saved code, whatever the state of their containers is."""
+        outdated = self._undeployed | users_of(self._project, self.builder.outdated)
+        awaited = self._find_held() | self.builder.blocked
+        delays = {
+            name: Delay(f"waiting for the build of {awaited[name]}" if name in awaited else "") for name in outdated
+        }
+        if self.error:
+            delays = dict.fromkeys(outdated, Delay(f"not deployed: {self.error.removeprefix('error: ')}", True))
+        return {name: Delay(text, True) for name, text in self._sync_errors.items()} | delays
 
     def run(self, target: Target, is_running: bool = False) -> None:
         """Deploy the project unless it ``is_running``, and watch it until KeyboardInterrupt.
@@ -135,26 +148,29 @@ class Loop:
         """
         self._target = target
         try:
-            self._load()
-            if is_running:
-                self._unbuilt, self._needs_full_deploy = set(), False
-            self._converge()
-            report_progress("Watching for changes. Press Ctrl-C to stop.")
-            pruned_at = time.monotonic()
+            self._load(is_running)
+            pruned_at, is_announced = time.monotonic(), False
             while True:
-                if changes := self._watcher.changes(paths) if (paths := self._wait()) else []:
-                    self._handle(changes)
-                self._run_calls()
+                self._converge()
+                if not is_announced and (self.error or not self.builder.in_progress):
+                    report_progress("Watching for changes. Press Ctrl-C to stop.")
+                    is_announced = True
                 self._poll()
                 self.on_change()
-                if time.monotonic() > pruned_at + PRUNE_S:
+                if time.monotonic() > pruned_at + PRUNE_S and not self.builder.running:
                     self._prune()
                     pruned_at = time.monotonic()
+                if changes := self._watcher.changes(paths) if (paths := self._wait()) else []:
+                    report_progress(f"Changed: {_summarize([*dict.fromkeys(relpath(item.path) for item in changes)])}")
+                    self.error = ""
+                    self._handle(changes)
+                self._run_calls()
         except KeyboardInterrupt:
             self._prune()
             raise
         finally:
             self._watcher.close()
+            self.extension.close()
 
     def _run_calls(self) -> None:
         while not self._calls.empty():
@@ -163,7 +179,7 @@ class Loop:
                     self._calls.get()()
                 except NeedsRebuild as err:
                     self._schedule_rebuild(err)
-            self._converge()
+            self.error = ""
 
     def _prune(self) -> None:
         if self._prunes:
@@ -182,45 +198,59 @@ class Loop:
             raise event
         return paths
 
-    def _load(self) -> None:
+    def _load(self, is_running: bool = False) -> None:
         """The watch begins before the build, so that a file that is saved during the build is not missed."""
         try:
             self._project = self._target.load(self._sources)
-            self._unbuilt = {name for name, service in self._project.services.items() if "build" in service}
-            self._unbuilt = _with_bases(self._project, self._unbuilt)
+            self.builder.reset(self._project, builds_all=not is_running)
+            self._unbuilt = users_of(self._project, self.builder.queued)
+            self._undeployed = set() if is_running else {*self._project.services}
             self._update_rules()
         finally:
             self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
         for name in self.overlays.keys() - self._project.services.keys():
             del self.overlays[name]
-        self.builds = {name: build for name, build in self.builds.items() if name in self._unbuilt}
         for rule in self._rules:
             if rule.initial_sync and rule.target:
                 for change in self._watcher.files_of(rule):
                     self.overlays[rule.service].add(change)
-        self._needs_load, self._needs_full_deploy = False, True
+        self._needs_load, self._needs_full_deploy = False, not is_running
+        self._loaded_at, self._sync_errors = time.monotonic(), {}
 
     def _update_rules(self) -> None:
-        self._rules = rules_of(self._project, warn)
+        self._rules, self._needs_rules = rules_of(self._project, warn), False
         self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
 
     def _handle(self, changes: Sequence[Change]) -> None:
-        report_progress(f"Changed: {_summarize([*dict.fromkeys(relpath(change.path) for change in changes)])}")
+        self._needs_load |= any(change.rule.action == RELOAD for change in changes)
+        self._needs_rules |= any(change.path.name.endswith(".dockerignore") for change in changes)
         by_service: dict[str, list[Change]] = defaultdict(list)
         for change in changes:
-            if change.rule.action == RELOAD:
-                self._needs_load = True
+            if change.rule.service in self._project.services:
+                by_service[change.rule.service].append(change)
+        stuck = {*self.builder.failed, *self.builder.blocked}  # any of their files may be the fix
+        self.builder.request(
+            [name for name, own in by_service.items() if name in stuck or any(c.rule.action == "rebuild" for c in own)]
+        )
+        for name, own in by_service.items():
+            own = [change for change in own if change.rule.action != "rebuild"]
+            if self._defers_syncs(name):
+                self._deferred += own
                 continue
-            by_service[change.rule.service].append(change)
-            if change.rule.target:
-                self.overlays[change.rule.service].add(change)
-            if change.rule.action == "rebuild":
-                self._unbuilt.add(change.rule.service)
-        for name, own in by_service.items():  # first, because builds take longer
-            if name not in self._unbuilt and name in self._project.services:
-                with _reporting(report_progress):
+            for change in own:
+                if change.rule.target:
+                    self.overlays[name].add(change)
+            if own and name not in self.builder.outdated:
+                self._sync_errors.pop(name, None)
+                with _reporting(partial(self._report_sync_failure, name)):
                     self._sync(name, own)
-        self._converge(any(change.path.name.endswith(".dockerignore") for change in changes))
+
+    def _defers_syncs(self, name: str) -> bool:
+        return name in self.builder.running or name in self._undeployed
+
+    def _report_sync_failure(self, name: str, text: str) -> None:
+        self._sync_errors[name] = text
+        report_progress(text)
 
     def _remember_hooks(self, name: str, changes: Sequence[Change]) -> list[Hook]:
         rules = dict.fromkeys(change.rule for change in changes)
@@ -233,7 +263,8 @@ class Loop:
         try:
             if any(c.old and c.new and c.old.is_directory != c.new.is_directory and c.rule.target for c in changes):
                 raise NeedsRebuild(name, "a file has replaced a directory, or a directory a file")
-            self._target.sync(name, self.overlays, restart, self._remember_hooks(name, changes))
+            with self.extension.syncing(name, changes):
+                self._target.sync(name, self.overlays, restart, self._remember_hooks(name, changes))
         except NeedsRebuild as err:
             self._schedule_rebuild(err)
 
@@ -241,72 +272,53 @@ class Loop:
         if "build" not in self._project.services[err.service]:
             raise CtlError(f"cannot sync {err.service}, which has no build section: {err}") from None
         report_progress(f"Rebuilding {err.service}: {err}")
-        self._unbuilt.add(err.service)
+        self.builder.request([err.service])
+        self.wake()
 
-    def _converge(self, has_new_ignores: bool = False) -> None:
-        """Do what is still to do, up to the first failure."""
-        self.error = ""
+    def _converge(self) -> None:
+        """Do what can be done now. After a failure to load or deploy, only a change or a new image tries again."""
+        built = self.builder.collect()
+        for name in built:
+            self.overlays[name].forget_built()
+        self._unbuilt -= users_of(self._project, built)
+        self._undeployed |= users_of(self._project, built)
+        if built and not self._needs_load:
+            self.error = ""
         with _reporting(self._report_failure):
-            if self._needs_load:
+            if self._needs_load and not self.error:
                 self._load()
-            elif has_new_ignores:
+            elif self._needs_rules and not self.error:
                 self._update_rules()
-            self._unbuilt = with_dependents(self._project, self._unbuilt)
-            for name in in_build_order(self._project, self._unbuilt):
-                if name in self._unbuilt:
-                    self._build(name)
-                    for twin in sharing_build(self._project, name):
-                        self.builds[twin] = self.builds[name]
-                        self.overlays[twin].forget_built()
-                        self._unbuilt.discard(twin)
-                        self._undeployed.add(twin)
-            if self._needs_full_deploy or self._undeployed:
-                self._target.deploy(self.overlays, None if self._needs_full_deploy else self._undeployed)
-                self._needs_full_deploy, self._undeployed = False, set()
+            self.builder.start(self.extension)
+            if not self.error:
+                self._deploy()
+        due = [change for change in self._deferred if not self._defers_syncs(change.rule.service)]
+        if due:
+            self._deferred = [change for change in self._deferred if self._defers_syncs(change.rule.service)]
+            self._handle(due)
+
+    def _find_held(self) -> dict[str, str]:
+        """The services that cannot be deployed yet, each with the service whose build it waits for."""
+        project = self._project
+        building = users_of(project, self.builder.in_progress)
+        failed = users_of(project, self.builder.outdated) - building
+        awaited = {name: awaited_build(project, name, self._unbuilt, building, failed) for name in self._undeployed}
+        return {name: other for name, other in awaited.items() if other}
+
+    def _deploy(self) -> None:
+        if self._needs_full_deploy and self.builder.in_progress and time.monotonic() < self._loaded_at + GATHER_S:
+            return
+        held = {*self._find_held()}
+        if (due := self._undeployed - held) or self._needs_full_deploy:
+            self.on_change()
+            with self.extension.deploying():
+                self._target.deploy(self.overlays, None if self._needs_full_deploy else due, held)
+            self._needs_full_deploy, self._undeployed = False, held
+            self._sync_errors = {name: text for name, text in self._sync_errors.items() if name not in due}
 
     def _report_failure(self, text: str) -> None:
         self.error = text
         report_progress(f"{text}\nWaiting for a change to try again.")
-
-    def _build(self, name: str) -> None:
-        self.builds[name] = replace(self.builds.get(name, Build()), is_running=True, error="")
-        self.on_change()
-        output, started_at, error = io.StringIO(), time.monotonic(), ""
-        try:
-            with redirect_stdout(output if self._is_quiet else sys.stdout):
-                self._build_image(name)
-        except Exception as err:
-            if tail := output.getvalue().splitlines()[-OUTPUT_LINES:]:
-                report_progress("\n".join(tail))
-            error = "\n".join([*tail, explain(err) or ""])
-            raise
-        finally:
-            self.builds[name] = Build(False, time.time(), time.monotonic() - started_at, error)
-        for line in output.getvalue().splitlines():
-            if line.startswith("warning: "):
-                warn(f"{name}: {line.removeprefix('warning: ')}")
-
-    def _build_image(self, name: str) -> None:
-        """Build on the bases that this loop has built, because another checkout may have moved their tags."""
-        project = self._project
-        image, service = project.image_of(name), (project.services | project.inactive)[name]
-        section = service["build"].copy()
-        for reference, base in bases_of(project, name).items():
-            if "build" in (project.services | project.inactive).get(base, {}):
-                pinned = self.pinned.get(full_name(project.image_of(base)))
-                if pinned or reference in section.get("additional_contexts", {}):
-                    source = f"docker-image://{pinned.id if pinned else project.image_of(base)}"
-                    section["additional_contexts"] = {**section.get("additional_contexts", {}), reference: source}
-        if self._owner:
-            section["tags"] = [*section.get("tags", ()), draft_name(image, self._owner)]
-            if (previous := self.images.find(image)) and previous.is_local:  # such as that of an earlier run
-                self.images.record_build(image)
-        services = {**project.services, name: service | {"build": section}}
-        inactive = {other: item for other, item in project.inactive.items() if other != name}
-        build(self._context, replace(project, model={**project.model, "services": services}, inactive=inactive), [name])
-        self.images.record_build(image)
-        if self._owner:
-            self.pinned[full_name(image)] = self.images.pin(draft_name(image, self._owner))
 
     def _poll(self) -> None:
         """An error that persists, such as a stopped cluster, is printed once."""
@@ -316,7 +328,7 @@ class Loop:
                 self._target.poll(self.overlays)
             except NeedsRebuild as err:
                 self._schedule_rebuild(err)
-                self._converge()
+            self.extension.poll()
         if (error := "".join(errors)) and error != self._poll_error:
             report_progress(error)
         self._poll_error = error
@@ -331,15 +343,6 @@ def _reporting(report: Callable[[str], object]) -> Iterator[None]:
         if isinstance(err, BrokenPipeError) or (text := explain(err)) is None:
             raise
         report(text)
-
-
-def _with_bases(project: Project, names: Collection[str]) -> set[str]:
-    """``names``, and the services whose images their builds use, also if those are not selected."""
-    result, services = list(names), project.services | project.inactive
-    for name in result:  # the list grows during the loop
-        bases = {base for base in bases_of(project, name).values() if "build" in services.get(base, {})}
-        result += bases - {*result}
-    return {*result}
 
 
 def _summarize(names: Sequence[str]) -> str:

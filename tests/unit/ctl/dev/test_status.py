@@ -8,7 +8,7 @@ from ctl.dev.application import Selection, load_application
 from ctl.dev.selection import select_services
 from ctl.dev.status import ServiceStatus, progress_lines, with_builds
 from ctl.lib.errors import CtlError
-from ctl.projects.watch.loop import Build
+from ctl.projects.watch.builder import Build
 
 READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready", ["app"])]
 

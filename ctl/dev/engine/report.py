@@ -1,0 +1,150 @@
+"""Checks the containers of each service, and reports when it is ready, why it is not, and its URLs.
+
+A container is ready if it has kept running, has passed its health check, and listens on a published port if it has any.
+Ports are looked up in the kernel's tables, because a debugger would take a test connection for its client.
+"""
+
+import re
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from control.insight.docker import Container as Inspected
+from ctl.client.context import Context
+from ctl.client.docker import why
+from ctl.client.docker.engine import Client
+from ctl.client.docker.errors import DaemonError
+from ctl.client.urls.container import published_targets
+from ctl.client.urls.lookup import forwarder_report_dir
+from ctl.client.urls.reach import Shell, Unreachable
+from ctl.dev.report import CHECK_S, STABLE_S, STARTUP_S, URL_TIMEOUT_S
+from ctl.dev.start_order import COMPLETED, HEALTHY
+from ctl.dev.status import ServiceStatus, State
+from ctl.projects.compose.progress import report_progress, warn
+from ctl.projects.engine.containers import Container
+
+FIRST_RUN_S = 1.0
+"""How long a container that offers no other evidence must run to count as ready."""
+_WORST_FIRST: tuple[State, ...] = ("failed", "starting", "ready", "completed")
+
+
+def state_of(container: Inspected) -> State:
+    """The state of a container that has been started. Pure."""
+    state, health, restarts = container.state, _health(container), container.details["RestartCount"]
+    if state["Status"] == "exited" and not state["ExitCode"] and not container.published:
+        return "completed"
+    if not container.is_running or health == "unhealthy":
+        return "failed"
+    if health == "starting" or (restarts and container.uptime_s < STABLE_S):
+        return "starting"
+    if not container.published or container.sockets is None:
+        return "ready" if health or container.uptime_s >= FIRST_RUN_S else "starting"
+    if any(_listens(container, port) for _, port in container.published):
+        return "ready"
+    return "failed" if container.uptime_s > STARTUP_S else "starting"
+
+
+def _health(container: Inspected) -> str:
+    return str((container.state.get("Health") or {}).get("Status", ""))
+
+
+def _listens(container: Inspected, port: int) -> bool:
+    public = (number for address, number in container.sockets or () if not re.match(r"127\.|::1$", address))
+    return container.sockets is None or port in public
+
+
+@dataclass
+class _Service:
+    """What is known and has been reported of a service since its containers were started."""
+
+    containers: Sequence[Inspected] = ()
+    summary: object = None
+    next_check: float = 0
+    state: State = "starting"
+    announced: State = "starting"
+    problem: str = ""
+    problems: set[str] = field(default_factory=set)
+
+
+class Reporter:
+    """Prints each change of state once. The methods raise CtlError."""
+
+    def __init__(self, context: Context, client: Client) -> None:
+        self._client, self._report_dir = client, forwarder_report_dir(context.layout.state_dir)
+        self._services: dict[str, _Service] = {}
+        self._urls: dict[str, list[str]] = {}
+
+    def reset(self, name: str) -> None:
+        """Forget the state of a service, whose containers are being changed."""
+        self._services.pop(name, None)
+
+    def fail(self, name: str, problem: str, advice: str = "") -> None:
+        """Report why a service is not ready."""
+        service = self._services.setdefault(name, _Service())
+        service.state, service.announced, service.problem = "failed", "failed", problem
+        if (identity := re.sub(r"\d+\w*", "", problem)) not in service.problems:  # without counts and times
+            service.problems.add(identity)
+            report_progress(f"service {name} is not ready: {problem}{advice}")
+
+    def check(self, name: str, containers: Sequence[Container], replicas: int, is_outdated: bool) -> None:
+        """Update the state of a service. If it ``is_outdated``, it is not called ready."""
+        service = self._services.setdefault(name, _Service())
+        summary = [(container.id, container.summary["State"]) for container in containers]
+        if service.state != "starting" and summary == service.summary and time.monotonic() < service.next_check:
+            return
+        service.summary, service.next_check = summary, time.monotonic() + CHECK_S
+        with suppress(DaemonError):  # a container was removed meanwhile
+            service.containers = [why.inspect(self._client, container.id) for container in containers]
+            states = [*map(state_of, service.containers)]
+            state = min(states, key=_WORST_FIRST.index, default="completed")
+            if replicas and not containers:
+                self.fail(name, "Its container was removed. Restart the service, or 'ctl dev'.")
+            elif state == "failed":
+                self._explain(name, service.containers[states.index("failed")])
+            elif state != "starting":
+                service.state, service.problem, service.problems = state, "", set()
+                if service.announced != state and containers and not is_outdated:
+                    report_progress(f"service {name} {'is ready' if state == 'ready' else 'has completed'}")
+                    service.announced = state
+            elif service.state != "failed":  # a crash loop is a failure also during its short runs
+                service.state = state
+        self._announce_urls(name, service)
+
+    def meets(self, name: str, condition: str) -> bool:
+        """Whether a service met a condition of ``depends_on`` at its last check."""
+        service = self._services.get(name)
+        if service is None or service.summary is None:
+            return False
+        if condition == COMPLETED:
+            return all(item.state["Status"] == "exited" and not item.state["ExitCode"] for item in service.containers)
+        return condition != HEALTHY or all(c.is_running and _health(c) == "healthy" for c in service.containers)
+
+    def lacks_health_check(self, name: str) -> bool:
+        """Whether a service runs, but can never become healthy."""
+        return any(item.is_running and not _health(item) for item in self._services.get(name, _Service()).containers)
+
+    def status(self, name: str) -> ServiceStatus:
+        """The state of a service at its last check."""
+        service = self._services.get(name, _Service())
+        return ServiceStatus(name, service.state, [name], service.problem, self._urls.get(name, ()))
+
+    def _explain(self, name: str, container: Inspected) -> None:
+        summary = why.explain(self._client, container.details["Id"]).summary
+        if state_of(why.inspect(self._client, container.details["Id"])) == "failed":  # else the text is of a new run
+            self.fail(name, summary, f"\n  For details, run: ctl why container/{container.name}")
+
+    def _announce_urls(self, name: str, service: _Service) -> None:
+        urls = []
+        for container in (item for item in service.containers if item.is_running):
+            for port, target in published_targets(container.details).items():
+                try:
+                    if _listens(container, port):
+                        urls.append(str(Shell(self._report_dir).reach(replace(target, is_listening=True))))
+                except Unreachable as err:
+                    if container.uptime_s > URL_TIMEOUT_S:
+                        warn(f"service {name} is not reachable from this shell: {err}")
+        for url in (url for url in urls if url not in self._urls.get(name, ())):
+            report_progress(f"service {name}: {url}")
+        if urls or service.state != "starting":
+            self._urls[name] = urls

@@ -1,0 +1,203 @@
+"""Labels, finds and removes the containers, networks and volumes that ``ctl dev`` creates on the engine.
+
+They have Compose's names and labels, so ``ctl compose`` works with them. They also have the project's label, without
+which nothing is removed. Containers that ``compose up`` has created from the same directory are updated as by
+``compose watch``, and their replacements do not get that label.
+"""
+
+import os
+import posixpath
+import re
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from ctl.client.docker.engine import Client
+from ctl.client.docker.errors import DaemonError
+from ctl.dev.continuity import DEPENDENCY_DIRECTORIES
+from ctl.dev.origin import ORIGIN, Origin, directory_of, project_id
+from ctl.dev.placement import Presence
+from ctl.dev.workloads import PROJECT
+from ctl.lib.errors import fail
+from ctl.projects.compose import labels
+from ctl.projects.compose.build_order import full_name
+from ctl.projects.compose.model import Service
+from ctl.projects.compose.progress import report_progress
+from ctl.projects.compose.project import Project
+from ctl.projects.compose.schema import Data
+from ctl.projects.engine.containers import (
+    Container,
+    containers_of,
+    remove_container,
+    remove_resource,
+    run_in_reverse_order,
+    stop_container,
+)
+from ctl.projects.engine.up import Up
+from ctl.projects.watch.images import Image
+
+MOUNT = "knarr.dev/mount"
+"""A label of anonymous volumes: ``SERVICE:PATH``."""
+
+
+class Resources:
+    """What the engine has of the project of one directory and namespace. The methods raise CtlError."""
+
+    def __init__(self, client: Client, origin: Origin) -> None:
+        self.client, self._origin = client, origin
+        self.labels = {PROJECT: project_id(*origin), ORIGIN: origin.annotation()}
+
+    def owns(self, found: Mapping[str, str] | None) -> bool:
+        """Whether these are the labels of something that this project has created, also before it was moved."""
+        if not found or PROJECT not in found:
+            return False
+        origin = found.get(ORIGIN, "")
+        has_same_name = directory_of(origin).name == self._origin.directory.name
+        return found[PROJECT] == self.labels[PROJECT] or self._origin.was(found[PROJECT], origin, has_same_name)
+
+    def containers(self) -> list[Container]:
+        """The containers that it has created."""
+        return [container for container in containers_of(self.client, "") if self.owns(container.labels)]
+
+    def composed(self, project: Project) -> list[Container]:
+        """The containers that ``compose up`` has created from the project's directory."""
+        containers = containers_of(self.client, self.name_for(project))
+        return [container for container in containers if _is_composed(container, project) and not container.is_one_off]
+
+    def name_for(self, project: Project) -> str:
+        """The Compose project's name. The names of its volumes depend on it, so it does not change while any exist."""
+        existing = [*(item.labels for item in self.containers()), *(item["Labels"] for item in self._volumes())]
+        suffix = "" if self._origin.namespace == "default" else f"-{self._origin.namespace}"
+        return str(existing[0][labels.PROJECT]) if existing else project.name + suffix
+
+    def presence(self, project: Project) -> Presence:
+        """How much of the project exists."""
+        if self.containers():
+            return Presence.DEPLOYED
+        composed = self.composed(project)
+        if any(container.is_up for container in composed):
+            return Presence.COMPOSE_RUNNING
+        if self._volumes():
+            return Presence.DATA
+        return Presence.COMPOSE_STOPPED if composed else Presence.NOTHING
+
+    def check(self, project: Project) -> list[str]:
+        """Refuse a project whose name another directory uses. Returns a note on each thing that it shares."""
+        remedy, notes = "use another namespace with -n", []
+        for container in containers_of(self.client, project.name):
+            if not self.owns(container.labels) and not _is_composed(container, project):
+                place = container.labels.get(labels.DIRECTORY, "another directory")
+                fail(f"the container {container.name} belongs to the project {project.name} in {place}: {remedy}")
+        if names := ", ".join(container.name for container in self.composed(project)):
+            notes.append(f"Updating the containers of 'compose up', which 'ctl dev --down' will not remove: {names}")
+        existing = {item["Name"]: item["Labels"] or {} for item in self.client.get("/volumes")["Volumes"] or ()}
+        for key, volume in project.used("volumes").items():
+            name = volume["name"]
+            if name not in existing or volume.get("external") or self.owns(existing[name]):
+                continue
+            if ORIGIN in existing[name] and name == f"{project.name}_{key}":
+                fail(f"the volume {name} belongs to 'ctl dev' in {directory_of(existing[name][ORIGIN])}: {remedy}")
+            notes.append(f"Using the existing volume {name}, which 'ctl dev --down --volumes' will not delete.")
+        return notes
+
+    def remove_containers(self, project: Project | None, kept: Collection[str] = ()) -> None:
+        """Remove its containers, except those of the services ``kept``. ``project`` has their ``pre_stop`` hooks."""
+
+        def take_down(container: Container) -> None:
+            stop_container(self.client, container, None, project)
+            remove_container(self.client, container)
+
+        run_in_reverse_order([item for item in self.containers() if item.service not in kept], take_down)
+
+    def remove_all(self, project: Project | None, with_volumes: bool) -> bool:
+        """Remove what it has created, and return whether there was anything."""
+        networks = [item for item in self.client.get("/networks") if self.owns(item["Labels"])]
+        volumes, containers = self._volumes(), self.containers()
+        for container in self.composed(project) if project else ():
+            report_progress(f"Container {container.name} kept: 'ctl dev' did not create it")
+        self.remove_containers(project)
+        for network in networks:
+            remove_resource(self.client, "network", network["Name"])
+        for volume in volumes:
+            if with_volumes:
+                remove_resource(self.client, "volume", volume["Name"])
+            else:
+                use = f" ({volume['Labels'][MOUNT]})" if MOUNT in volume["Labels"] else ""
+                report_progress(f"Volume {volume['Name']}{use} kept: 'ctl dev --down --volumes' deletes it")
+        return bool(containers or networks or volumes)
+
+    def images_in_use(self) -> set[str]:
+        """The images of all containers of the engine."""
+        return {container["Image"] for container in self.client.list_containers(all=True)}
+
+    def anonymous_volume(self, use: Mapping[str, str]) -> str:
+        """The name of its volume with these labels, or else a new name like that of any anonymous volume."""
+        names = (str(volume["Name"]) for volume in self._volumes() if use.items() <= volume["Labels"].items())
+        return next(names, os.urandom(32).hex())
+
+    def remove_old_packages(self, service: str) -> None:
+        """Remove a service's volumes with the packages of earlier images."""
+        for volume in self._volumes():
+            if labels.IMAGE in volume["Labels"] and volume["Labels"].get(MOUNT, "").startswith(f"{service}:"):
+                with suppress(DaemonError):  # the current one is in use
+                    self.client.delete(f"/volumes/{volume['Name']}")
+
+    def _volumes(self) -> list[Data]:
+        return [item for item in self.client.get("/volumes")["Volumes"] or () if self.owns(item["Labels"])]
+
+
+def _is_composed(container: Container, project: Project) -> bool:
+    directory = container.labels.get(labels.DIRECTORY)
+    return PROJECT not in container.labels and Path(directory or "/").resolve() == project.directory.resolve()
+
+
+class LabeledUp(Up):
+    """Labels what it creates, and runs the ``pinned`` images. Neither changes the hash of a service's settings."""
+
+    def __init__(self, resources: Resources, project: Project, pinned: Mapping[str, Image]) -> None:
+        super().__init__(resources.client, project)
+        self._resources, self._pinned = resources, dict(pinned)
+        self.resource_labels = resources.labels
+
+    def image_of(self, name: str) -> str:
+        """See ``Up``."""
+        pinned = self._pinned.get(full_name(self._project.image_of(name)))
+        return pinned.name if pinned else self._project.image_of(name)
+
+    def create_container(self, name: str, service: Service, body: Data) -> str:
+        """See ``Up``."""
+        if all(self._resources.owns(other.labels) for other in self._containers(body["Labels"][labels.SERVICE])):
+            body["Labels"] |= self.resource_labels
+            self._name_anonymous_volumes(body)
+        return super().create_container(name, service, body)
+
+    def _name_anonymous_volumes(self, body: Data) -> None:
+        """Label them with their use, so that their data outlasts ``--down``, as that of named volumes does."""
+        host, own = body["HostConfig"], body["Labels"]
+        taken = [*host["Tmpfs"], *(bind.split(":")[-2] for bind in host["Binds"])]
+        taken += [mount["Target"] for mount in host["Mounts"]]
+        for source in host.get("VolumesFrom", ()):
+            mounts = self._client.get(f"/containers/{source.partition(':')[0]}/json")["Mounts"]
+            taken += [mount["Destination"] for mount in mounts]
+        declared = self._client.get(f"/images/{body['Image']}/json")["Config"].get("Volumes") or ()
+        targets = {*map(_absolute, declared)} - {*map(_absolute, taken)}
+        host["Mounts"] += [{"Type": "volume", "Target": target} for target in sorted(targets)]
+        for mount in filter(_is_anonymous, host["Mounts"]):
+            use = {MOUNT: f"{own[labels.SERVICE]}:{mount['Target']}", labels.NUMBER: own[labels.NUMBER]}
+            if posixpath.basename(mount["Target"]) in DEPENDENCY_DIRECTORIES:
+                use[labels.IMAGE] = own[labels.IMAGE]  # a new image gets a new volume, with its own packages
+            elif mount.get("Source"):
+                continue
+            mount["Source"] = self._resources.anonymous_volume(use)
+            options = mount.setdefault("VolumeOptions", {})
+            marks = self.resource_labels | use | {labels.PROJECT: self._project.name}
+            options["Labels"] = options.get("Labels", {}) | marks
+
+
+def _is_anonymous(mount: Data) -> bool:
+    """Whether a mount is of a new anonymous volume, or of that of the previous container."""
+    return mount["Type"] == "volume" and bool(re.fullmatch("([0-9a-f]{64})?", mount.get("Source", "")))
+
+
+def _absolute(path: str) -> str:
+    return posixpath.normpath(posixpath.join("/", path))

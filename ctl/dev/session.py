@@ -1,0 +1,85 @@
+"""One run of ``ctl dev``: chooses the target, and connects it to the edit loop and the dashboard."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from control.client import Client
+from ctl.client.context import Context
+from ctl.client.docker.engine import connect
+from ctl.dev.application import Selection, load_compose_project
+from ctl.dev.dashboard import Dashboard
+from ctl.dev.engine.resources import Resources
+from ctl.dev.engine.target import Engine
+from ctl.dev.existing import find_engine, presence_on_pods
+from ctl.dev.objects import Objects
+from ctl.dev.origin import Origin, image_owner
+from ctl.dev.placement import ENGINE, PODS, Placement, choose_placement
+from ctl.dev.target import Cluster
+from ctl.dev.web_status import WebStatus
+from ctl.lib.errors import fail
+from ctl.projects.compose.progress import report_progress, warn
+from ctl.projects.compose.project import Project
+from ctl.projects.watch.loop import Loop
+from knarr.rpc.blocking_client import run_blocking
+
+
+class Display(NamedTuple):
+    """What is printed. ``logs`` are the services whose logs are shown at first; None for all."""
+
+    logs: Sequence[str] | None
+    is_verbose: bool
+
+
+def develop(
+    context: Context, client: Client, objects: Objects, selection: Selection, run_on: str, display: Display
+) -> None:
+    """Run the edit loop until KeyboardInterrupt. Raises CtlError, ApiError."""
+    origin, owner = Origin(Path.cwd(), context.current_namespace()), image_owner(objects.project)
+    project = load_compose_project(selection, origin.directory, set())
+    placement = _place(context, client, origin, project, run_on)
+    about = {"name": origin.directory.name, "directory": str(origin.directory)}
+    about |= {"runsOn": placement.runs_on, "runsOnReason": placement.reason}
+    loop = Loop(context, is_quiet=not display.is_verbose, owner=owner)
+    target: Cluster | Engine
+    if project and placement.runs_on == ENGINE:
+        resources = Resources(connect(context), origin)
+        name = about["composeProject"] = resources.name_for(project)
+        if name != project.name:
+            report_progress(f"For 'ctl compose', the project is: -p {name}")
+        run_blocking(objects.ensure_namespace(origin.namespace))  # for the status
+        target = Engine(context, client, resources, selection, name, loop)
+    else:
+        target = Cluster(context, client, objects, selection, loop)
+    dashboard = Dashboard(WebStatus(client, objects.project, origin.namespace), about, loop, target)
+    try:
+        with loop.images.protected(owner), dashboard.attached(display.is_verbose, display.logs):
+            loop.run(target)
+    except KeyboardInterrupt:
+        if target.is_deployed:
+            report_progress(f"\nThe application keeps running. To delete it, run: {_down_command(context)}")
+            target.leave(loop.overlays)
+        raise
+
+
+def _place(context: Context, client: Client, origin: Origin, project: Project | None, run_on: str) -> Placement:
+    """Choose where the application runs, and report that unless it is the usual place for the usual reason."""
+    if project is None:
+        if run_on == ENGINE:
+            fail("--run-on engine needs a Compose project: manifests and charts run on pods")
+        return Placement(PODS)
+    existing = {PODS: presence_on_pods(client, origin, project)}
+    if engine := find_engine(context, origin):
+        existing[ENGINE] = engine.presence(project)
+    placement = choose_placement(project, run_on, existing, _down_command(context))
+    if placement.runs_on == ENGINE:
+        report_progress(str(placement))
+    elif placement.differences and not run_on:
+        report_progress(f"{placement} The differences below do not apply with --run-on engine.")
+    if placement.warning:
+        warn(placement.warning)
+    return placement
+
+
+def _down_command(context: Context) -> str:
+    return "ctl dev --down" + (f" -n {context.namespace}" if context.namespace else "")

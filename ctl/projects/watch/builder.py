@@ -1,0 +1,222 @@
+"""Builds the images of an edit loop, independent ones in parallel.
+
+| a service is | until | and is then |
+| --- | --- | --- |
+| queued | its bases are built, and no conflicting build runs | running |
+| running | the build ends | built, or failed |
+| built or failed | ``request`` names it or one of its bases | queued |
+
+A running service can be queued as well, since its build may have missed a change. Each build has a thread, which changes
+no state here but its own ``_Job``.
+"""
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field, replace
+
+from ctl.client.context import Context
+from ctl.lib.console.thread_output import LineWriter, redirect_thread_stdout
+from ctl.lib.errors import explain
+from ctl.projects.compose.build import build
+from ctl.projects.compose.build_order import bases_of, full_name, in_build_order, sharing_build, with_dependents
+from ctl.projects.compose.progress import report_progress, warn
+from ctl.projects.compose.project import Project
+from ctl.projects.watch.extension import Extension
+from ctl.projects.watch.images import Image, Images, draft_name
+from knarr.image_names import repository_of
+
+PARALLEL_MAX = 4
+LOG_LINES = 400
+OUTPUT_LINES = 40
+"""How much of the output of a failed build is shown, if builds are quiet."""
+
+
+@dataclass(frozen=True)
+class Build:
+    """The last build of a service's image. ``finished_at`` is a Unix time, or 0; ``error`` includes the last output."""
+
+    is_running: bool = False
+    finished_at: float = 0
+    seconds: float = 0
+    error: str = ""
+    log: str = ""
+
+
+@dataclass
+class _Job:
+    """One build. ``services`` are all that share it."""
+
+    project: Project
+    name: str
+    services: list[str]
+    started_at: float = field(default_factory=time.monotonic)
+    lines: deque[str] = field(default_factory=lambda: deque(maxlen=LOG_LINES))
+    error: Exception | None = None
+    is_done: bool = False
+
+
+class Builder:
+    """``on_done`` is called from the thread of a build that ``collect`` should handle. See ``Loop`` for the rest."""
+
+    def __init__(
+        self, context: Context, images: Images, owner: str, is_quiet: bool, on_done: Callable[[], object]
+    ) -> None:
+        self._context, self._images, self._owner = context, images, owner
+        self._is_quiet, self._on_done = is_quiet, on_done
+        self.pinned: dict[str, Image] = {}
+        """The last successful build of each image, by its ``full_name``."""
+        self.failed: set[str] = set()
+        self._queued: dict[str, set[str]] = {}
+        """Each queued service with its bases, in the order of their builds."""
+        self._jobs: list[_Job] = []
+        self._finished: dict[str, Build] = {}
+
+    @property
+    def queued(self) -> set[str]:
+        """The services whose builds have not started."""
+        return {*self._queued}
+
+    @property
+    def running(self) -> set[str]:
+        """The services whose builds are running."""
+        return {name for job in self._jobs for name in job.services}
+
+    @property
+    def blocked(self) -> dict[str, str]:
+        """The queued services whose builds need a failed one, each with that one."""
+        return {name: min(bases & self.failed) for name, bases in self._queued.items() if bases & self.failed}
+
+    @property
+    def outdated(self) -> set[str]:
+        """The services whose images lack a saved change."""
+        return {*self._queued, *self.running, *self.failed}
+
+    @property
+    def in_progress(self) -> set[str]:
+        """The services whose builds will end without another change."""
+        return self.running | (self._queued.keys() - self.blocked.keys())
+
+    def builds(self) -> dict[str, Build]:
+        """The state of each service's build. One that only waits for its turn counts as running."""
+        logs = {name: "\n".join(job.lines.copy()) for job in self._jobs for name in job.services}
+        builds = {name: self._finished.get(name, Build()) for name in (*self._finished, *self.outdated)}
+        for name in self.in_progress:
+            builds[name] = replace(builds[name], is_running=True, error="", log=logs.get(name, ""))
+        return builds
+
+    def reset(self, project: Project, builds_all: bool) -> None:
+        """Continue with a project that was loaded again. The results of the running builds will be discarded."""
+        self._project, self._queued, self.failed = project, {}, set()
+        names = _with_bases(project, [name for name, service in project.services.items() if "build" in service])
+        self._finished = {name: item for name, item in self._finished.items() if name in names}
+        self.request(names if builds_all else ())
+
+    def request(self, names: Collection[str]) -> None:
+        """Queue these services, their failed bases, and the services that are built on any of them."""
+        if not names:
+            return
+        project = self._project
+        requested = with_dependents(project, {*names} | (_with_bases(project, names) & self.failed))
+        self.failed -= {twin for name in requested for twin in sharing_build(project, name)}
+        ordered = in_build_order(project, {*requested, *self._queued})
+        # If two Dockerfiles name each other's images, the first must not wait for the second.
+        self._queued = {name: _with_bases(project, [name]) - {*ordered[index:]} for index, name in enumerate(ordered)}
+
+    def start(self, extension: Extension) -> None:
+        """Start the builds whose turn it is."""
+        for name, bases in [*self._queued.items()]:
+            if name not in self._queued or bases & self.outdated or len(self._jobs) >= PARALLEL_MAX:
+                continue
+            if any(_resources(self._project, name) & _resources(job.project, job.name) for job in self._jobs):
+                continue
+            twins = sharing_build(self._project, name)
+            job = _Job(self._project, name, [n for n in twins if n in self._queued or n in self._project.services])
+            self._queued = {other: item for other, item in self._queued.items() if other not in twins}
+            self._jobs.append(job)
+            threading.Thread(target=self._run, args=(job, extension), name=f"build {name}", daemon=True).start()
+
+    def collect(self) -> set[str]:
+        """Report the builds that have ended, and return the services that have a new image."""
+        built: set[str] = set()
+        for job in [job for job in self._jobs if job.is_done]:
+            self._jobs.remove(job)
+            try:
+                self._record_image(job)
+                error = ""
+            except Exception as err:
+                if isinstance(err, BrokenPipeError) or not (error := explain(err) or ""):
+                    raise
+            is_superseded = any(name in self._queued for name in job.services)
+            if job.project is self._project and not (error and is_superseded):
+                self._report(job, error)
+                (self.failed if error else built).update(job.services)
+        return built
+
+    def _record_image(self, job: _Job) -> None:
+        if job.error:
+            raise job.error
+        image = job.project.image_of(job.name)
+        self._images.record_build(image)
+        if self._owner:
+            self.pinned[full_name(image)] = self._images.pin(draft_name(image, self._owner))
+
+    def _report(self, job: _Job, error: str) -> None:
+        log, ending = "\n".join([*job.lines, error]).rstrip(), "\n".join([*[*job.lines][-OUTPUT_LINES:], error])
+        result = Build(False, time.time(), time.monotonic() - job.started_at, ending if error else "", log)
+        self._finished |= dict.fromkeys(job.services, result)
+        if error:
+            outcome = f"The build of {job.name} has failed. Waiting for a change to try again."
+            report_progress(f"{ending if self._is_quiet else error}\n{outcome}")
+
+    def _run(self, job: _Job, extension: Extension) -> None:
+        image = job.project.image_of(job.name)
+        try:
+            if self._owner and (previous := self._images.find(image)) and previous.is_local:  # of an earlier run
+                self._images.record_build(image)
+            output = LineWriter(lambda text: self._log(job, text))
+            with redirect_thread_stdout(output), extension.building(job.name, image):
+                build(self._context, self._with_own_images(job.project, job.name), [job.name])
+        except Exception as err:  # the loop's thread reports it
+            job.error = err
+        job.is_done = True
+        self._on_done()
+
+    def _log(self, job: _Job, text: str) -> None:
+        for line in text.split("\n"):
+            job.lines.append(line)
+            if not self._is_quiet:
+                report_progress(f"[{job.name}] {line}")
+            elif line.startswith("warning: "):
+                warn(f"{job.name}: {line.removeprefix('warning: ')}")
+
+    def _with_own_images(self, project: Project, name: str) -> Project:
+        """Build on the bases that this loop has built, because another checkout may have moved their tags."""
+        service = (project.services | project.inactive)[name]
+        section = service["build"].copy()
+        for reference, base in bases_of(project, name).items():
+            if "build" in (project.services | project.inactive).get(base, {}):
+                pinned = self.pinned.get(full_name(project.image_of(base)))
+                if pinned or reference in section.get("additional_contexts", {}):
+                    source = f"docker-image://{pinned.id if pinned else project.image_of(base)}"
+                    section["additional_contexts"] = {**section.get("additional_contexts", {}), reference: source}
+        if self._owner:
+            section["tags"] = [*section.get("tags", ()), draft_name(project.image_of(name), self._owner)]
+        services = {**project.services, name: service | {"build": section}}
+        inactive = {other: item for other, item in project.inactive.items() if other != name}
+        return replace(project, model={**project.model, "services": services}, inactive=inactive)
+
+
+def _resources(project: Project, name: str) -> set[str]:
+    """What two builds must not share if they run at once: a draft name, or all steps, which the cache would save."""
+    return {repository_of(project.image_of(name)), repr((project.services | project.inactive)[name]["build"])}
+
+
+def _with_bases(project: Project, names: Collection[str]) -> set[str]:
+    """``names``, and the services whose images their builds use, also if those are not selected."""
+    result, services = list(names), project.services | project.inactive
+    for name in result:  # the list grows during the loop
+        bases = {base for base in bases_of(project, name).values() if "build" in services.get(base, {})}
+        result += bases - {*result}
+    return {*result}
