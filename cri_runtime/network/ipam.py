@@ -91,11 +91,12 @@ class AddressPool:
 
     def _free(self) -> Address:
         first, size = self._next if self._delays_reuse else 0, self._dynamic.num_addresses
-        for offset in range(first, first + size):
-            address = self._dynamic[offset % size]
-            if self._is_free(address):
-                self._next = offset % size + 1
-                return address
+        for avoided in (() if self._delays_reuse else self._lineages, ()):  # a stopped container may come back
+            for offset in range(first, first + size):
+                address = self._dynamic[offset % size]
+                if self._is_free(address) and address not in avoided:
+                    self._next = offset % size + 1
+                    return address
         count = size - sum(address in self._dynamic for address in self._reserved)
         remedy = "remove pods from this node" if self._delays_reuse else "stop containers, or use a larger subnet"
         raise AddressesExhausted(f"all {count} addresses of {self._dynamic} are taken: {remedy}")

@@ -121,8 +121,11 @@ class Member:
     async def _join(self, network: Network, endpoint: Endpoint, netns: Path) -> None:
         bridge = await self._catalog.bridge_of(network)
         interface = (endpoint["DriverOpts"] or {}).get(endpoints.IFNAME, INTERFACE)
+        # A Compose service keeps its address when it is recreated, since a proxy may resolve its name only once.
+        lineage = self.container.name if self.container.labels.get("com.docker.compose.oneoff") == "False" else ""
         with translate_network_errors():
-            joined = await bridge.join(self.owner(network), netns, endpoints.static_addresses(endpoint), interface)
+            requested = endpoints.static_addresses(endpoint)
+            joined = await bridge.join(self.owner(network), netns, requested, interface, lineage=lineage)
         self._ips[network.id] = joined.ips
 
     async def leave(self, network: Network) -> bool:
