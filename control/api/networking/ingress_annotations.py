@@ -52,6 +52,8 @@ CONTROLLER_PREFIX = re.compile(
     r"([^/]*\.)?(ingress\.kubernetes\.io|nginx\.(org|com)|haproxy[^/]*|konghq\.com|knarr\.dev)/"
 )
 """Matches the annotations that configure an ingress controller."""
+BOOKKEEPING = ("knarr.dev/origin", "knarr.dev/chart")
+"""What ``ctl dev`` records on any object that it deploys."""
 RESTRICTION = re.compile(
     r"(?<!global-)auth|jwt|(allow|white|deny|black)-?list|snippet|modsecurity|owasp|proxy-ssl-verify$|middlewares"
 )
@@ -73,7 +75,7 @@ class AccessError(Exception):
 
 def unsupported_annotations(ingress: Ingress) -> list[str]:
     """The annotations that are meant for an ingress controller and that the proxies do not implement."""
-    return sorted(key for key in ingress.metadata.annotations if CONTROLLER_PREFIX.match(key) and key not in SUPPORTED)
+    return sorted(filter(CONTROLLER_PREFIX.match, ingress.metadata.annotations.keys() - {*SUPPORTED, *BOOKKEEPING}))
 
 
 def _is_restriction(ingress: Ingress, key: str) -> bool:
