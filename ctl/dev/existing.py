@@ -33,7 +33,8 @@ PART_OF = "app.kubernetes.io/part-of"
 
 def find_engine(context: Context, origin: Origin) -> Resources | None:
     """The project's resources on the engine. None if that has never stored anything, so that it need not start."""
-    return Resources(connect(context), origin) if context.listening_engine_socket() else None
+    is_used = any((context.layout.state_dir / name).exists() for name in ("containers", "volumes", "networks"))
+    return Resources(connect(context), origin) if is_used else None
 
 
 def find_project(selection: Selection) -> Project | None:

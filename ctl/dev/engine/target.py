@@ -1,7 +1,7 @@
 """The Compose engine as the target of ``ctl dev``.
 
-It syncs and replaces containers as ``ctl compose watch`` does, but never makes the loop wait for a pull, a dependency or
-a container that is slow to stop. Each service takes these steps by itself, with at most one thread at a time:
+It syncs and replaces containers as ``ctl compose watch`` does, but never makes the loop wait for a pull, a dependency
+or a container that is slow to stop. Each service takes these steps by itself, with at most one thread at a time:
 
 | a service in | waits for | then a thread |
 | --- | --- | --- |

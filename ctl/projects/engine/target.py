@@ -67,7 +67,7 @@ class Containers:
         self.is_started = True
 
     def _bring_up(self, steps: Up, overlays: Overlays) -> None:
-        """Create and start the containers of the services in ``overlays``. New ones get their files before they start."""
+        """Create and start the containers of the services in ``overlays``. New ones get their files first."""
 
         def recreates(name: str) -> bool | None:
             """A container may have files that the overlay no longer lists, even if the image is the same as before."""

@@ -6,8 +6,8 @@
 | running | the build ends | built, or failed |
 | built or failed | ``request`` names it or one of its bases | queued |
 
-A running service can be queued as well, since its build may have missed a change. Each build has a thread, which changes
-no state here but its own ``_Job``.
+A running service can be queued as well, since its build may have missed a change. Each build has a thread, which
+changes no state here but its own ``_Job``.
 """
 
 import threading
