@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from ctl.client.objects.charts import Release, is_chart
+from ctl.client.objects.charts import Release, is_auxiliary, is_chart
 from ctl.dev.sources import find_charts, find_manifests, read_documents
 from ctl.dev.workloads import containers_of, defined_by, template_of
 from ctl.lib.errors import fail
@@ -46,6 +46,8 @@ class Application:
     """Whether the objects come from the project itself, instead of from manifests."""
     services_by_image: dict[str, list[str]] = field(default_factory=dict)
     """The services that provide each image, by its name in the objects."""
+    releases: Sequence[Release] = ()
+    """The Helm releases, in order. ``documents`` has a preview of their objects (``charts.py``)."""
 
     def possible_one_shots(self) -> set[str]:
         """The names of the workloads whose services may exit successfully, which Compose would not restart."""
@@ -87,8 +89,8 @@ def load_application(
     sources.update(Path(name) for name in selection.values if "://" not in name)
     flags = [*(f"--values={name}" for name in selection.values), *(f"--set={text}" for text in selection.settings)]
     release = replace(release or Release(Path(os.devnull), "default"), name=selection.release, flags=flags)
-    documents = read_documents(manifests or find_manifests(directory, sources), release, sources)
-    return _with_builds(documents, project, selection.images, directory)
+    documents, releases = read_documents(manifests or find_manifests(directory, sources), release, sources)
+    return replace(_with_builds(documents, project, selection.images, directory), releases=releases)
 
 
 def load_compose_project(selection: Selection, directory: Path, sources: set[Path]) -> Project | None:
@@ -132,7 +134,7 @@ def _with_builds(documents: list[Data], project: Project | None, flags: Sequence
                 services |= {name: project.services[name] for name in names}
         _add_bases(project, services)
     if not flags and not any("build" in service for service in services.values()):
-        candidates = _images([item for item in documents if not is_own(item)]) or images
+        candidates = _images([item for item in documents if not is_own(item) and not is_auxiliary(item)]) or images
         contexts = _guess_contexts([image for image in candidates if image not in by_image], directory)
     for image, context in contexts.items():
         name = object_name(_base_name(image))

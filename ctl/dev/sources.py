@@ -2,23 +2,22 @@
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
-from ctl.client.objects.charts import CHART_FILE, Release, is_chart, read_chart
+from ctl.client.objects.charts import CHART_FILE, Release, is_chart
 from ctl.client.objects.manifests import HEAD_BYTES, Kustomization, has_objects, manifest_paths, read_manifests
-from ctl.dev.workloads import CHART, add_metadata
+from ctl.dev.charts import read_releases
 from ctl.lib.console.text_files import SUFFIXES
 from ctl.lib.errors import fail
 from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from ctl.projects.build.context import find_dockerfile
 from ctl.projects.compose.progress import warn
 from ctl.projects.compose.schema import Data
-from ctl.projects.watch.rules import ALL_FILES, FILES_WITH_OBJECTS
+from ctl.projects.watch.rules import FILES_WITH_OBJECTS
 
 MANIFEST_DIRECTORIES = ("k8s", "kubernetes", "manifests", "deploy")
 CHART_DIRECTORIES = ("chart", "charts", "helm", *MANIFEST_DIRECTORIES)
-CHART_FILES = (CHART_FILE, "Chart.lock", "values.yaml", "values.schema.json", ".helmignore")
-CHART_SUBDIRECTORIES = ("templates", "charts", "crds", "files")
 MANIFEST_BYTES_MAX = 32 << 20
 
 
@@ -68,19 +67,15 @@ def find_charts(directory: Path) -> list[str]:
     return names
 
 
-def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -> list[Data]:
-    """The objects of manifests and charts. Raises CtlError."""
+def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -> tuple[list[Data], list[Release]]:
+    """The objects of manifests and charts, and the release of each chart. Raises CtlError."""
     charts = [name for name in names if not isinstance(name, Kustomization) and is_chart(Path(name))]
     files = [file for name in names if name not in charts for file in _without_data(name, sources)]
     if not files and not charts:
         fail(f"no objects in {', '.join(names)}")
     documents = [manifest.document for manifest in read_manifests(files, sources=sources)] if files else []
-    for number, chart in enumerate(map(Path, charts), 1):
-        sources.update(_chart_sources(chart))
-        for document in read_chart(chart, release, warn):
-            add_metadata(document, "annotations", CHART, str(number))
-            documents.append(document)
-    return documents
+    rendered, releases = read_releases([replace(release, chart=chart) for chart in charts], sources)
+    return documents + rendered, releases
 
 
 def _without_data(name: str, sources: set[Path]) -> list[str]:
@@ -96,12 +91,3 @@ def _is_data(path: Path) -> bool:
     if is_data := size > MANIFEST_BYTES_MAX or (size > HEAD_BYTES and not has_objects(path)):
         warn(f"{path} is skipped, because it is too large for a manifest. To deploy it, specify it with -f")
     return is_data
-
-
-def _chart_sources(chart: Path) -> list[Path]:
-    """Templates can read any file of a chart. But if it shares its directory with the code, that must not reload it."""
-    if chart.is_file():
-        return [chart]
-    if Path.cwd().is_relative_to(chart.resolve()) or find_dockerfile(chart, None).is_file():
-        return [*(chart / name for name in CHART_FILES), *(chart / name / ALL_FILES for name in CHART_SUBDIRECTORIES)]
-    return [chart / ALL_FILES]

@@ -26,6 +26,7 @@ INSTALL_HINT = (
     "install it from https://helm.sh/docs/intro/install/, or with 'conda install -c conda-forge kubernetes-helm', "
     "and put it on your PATH"
 )
+NO_CLUSTER = Path(os.devnull)
 TIMEOUT_S = 120
 _FINAL_ERROR = re.compile("cluster unreachable|connection refused|error calling lookup|execution error at")
 """The cluster is down, or a template has rejected what it found there. Rendering without it would hide that."""
@@ -35,12 +36,18 @@ Document = dict[str, Any]
 
 @dataclass(frozen=True)
 class Release:
-    """What charts are rendered for. ``flags`` are helm's, such as ``--set``. The default name is the chart's."""
+    """One Helm release. The default name is the chart's."""
 
     kubeconfig: Path
+    """``NO_CLUSTER`` renders the chart without a cluster."""
     namespace: str
     name: str = ""
     flags: Sequence[str] = ()
+    """helm's flags for values, each as one word: ``--values=FILE``, ``--set=KEY=VALUE``, ``--set-file=...``."""
+    chart: str = ""
+    """A directory, a .tgz file, ``REPOSITORY/NAME``, a URL, or a name in ``repo``."""
+    repo: str = ""
+    version: str = ""
 
 
 def is_chart(path: Path) -> bool:
@@ -71,6 +78,11 @@ def hook_position(document: Document) -> tuple[int, int, str]:
     except ValueError:  # as in Helm
         weight = 0
     return -1 if PRE_INSTALL in events else 1, weight, "" if not is_awaited(document) else _name(document)
+
+
+def is_auxiliary(document: Document) -> bool:
+    """Whether an object is a hook that no installation runs, such as a test."""
+    return bool(events := _events(document)) and not {PRE_INSTALL, POST_INSTALL} & {*events}
 
 
 def is_awaited(document: Document) -> bool:
