@@ -3,11 +3,13 @@
 import copy
 import json
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
-from control.api.kinds import define
+from control.api.errors import MethodNotAllowed
+from control.api.kinds import KNOWN, define
 from control.client.config import ActAs, read_target
 from control.client.insight import Insight
 from control.client.messages import PROPAGATION as PROPAGATION
@@ -170,10 +172,24 @@ class Client(Objects, Subresources, Insight):
     async def workload_images(self, known: Sequence[str] | None = None) -> list[str]:
         """The images that workloads use, sorted. With ``known``, wait up to 20 seconds for them to differ from it.
 
-        Only knarr's gRPC API offers this.
+        Only knarr's gRPC API can wait. Over HTTP, the client lists the workloads itself.
         """
+        if self.is_http:
+            return await self._list_workload_images()
         request = pb.WorkloadImagesRequest(wait=known is not None, known=known)
         return list((await self._call(self._stub.WorkloadImages, request)).images)
+
+    async def _list_workload_images(self) -> list[str]:
+        from control.api.pods.images import images_of, workload_kinds
+
+        await self.learn()
+        served = {(resource.type.api_version, resource.type.kind) for resource in await self.resources()}
+        images: set[str] = set()
+        for kind in workload_kinds(KNOWN):
+            if (kind.api_version, kind.kind) in served:
+                with suppress(MethodNotAllowed):  # a kind of an aggregated API that cannot be listed
+                    images.update(*map(images_of, (await self.list(kind.message)).items))
+        return sorted(images)
 
     async def open_page(self, owner: int | None = None) -> pb.OpenPageResponse:
         """Let one browser sign in to the web UI. ``owner`` is the Linux user who runs the browser; None for any.

@@ -32,6 +32,8 @@ class Informer(Generic[T]):
     Objects are shared between all readers: copy (``meta.copy_of``) before changing one. A handler is called as
     ``handler(old, new)``: old None means added, new None means deleted. It must not block; usually it puts a key into a
     WorkQueue. After a lost connection it is called only for objects that have changed.
+
+    With ``is_selector_optional``, it has all objects if the server does not support ``field_selector``.
     """
 
     def __init__(
@@ -41,7 +43,9 @@ class Informer(Generic[T]):
         namespace: str | None = None,
         label_selector: str = "",
         field_selector: str = "",
+        is_selector_optional: bool = False,
     ) -> None:
+        self._is_selector_optional = is_selector_optional
         self._client = client
         self._cls = cls
         self._scope: dict[str, Any] = {
@@ -125,7 +129,13 @@ class Informer(Generic[T]):
         log.log(level, "informer failed, will retry", extra=fields)
 
     async def _list(self) -> None:
-        page = await self._client.list(self._cls, limit=PAGE, **self._scope)
+        try:
+            page = await self._client.list(self._cls, limit=PAGE, **self._scope)
+        except errors.BadRequest:
+            if not self._is_selector_optional:
+                raise
+            self._scope["field_selector"] = ""
+            page = await self._client.list(self._cls, limit=PAGE, **self._scope)
         objects = {meta.key(obj): obj for obj in page.items}
         version = page.resource_version
         while page.continue_token:

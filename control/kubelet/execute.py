@@ -15,6 +15,7 @@ from control.api.pods.resources import has_pod_level
 from control.api.storage import claims
 from control.client import errors
 from control.kubelet import userns
+from control.kubelet.authorizer_lag import when_authorized
 from control.kubelet.cri.images import Backoffs, Image, credentials
 from control.kubelet.decisions import qos
 from control.kubelet.decisions.actions import (
@@ -410,7 +411,7 @@ class Executor:
     async def _fetch(self, cls: type[Any], names: set[str], namespace: str) -> dict[str, Any]:
         async def fetch_one(name: str) -> Any:
             try:
-                return await self.services.client.get(cls, name, namespace=namespace)
+                return await when_authorized(lambda: self.services.client.get(cls, name, namespace=namespace))
             except errors.NotFound:
                 return None
 

@@ -93,6 +93,7 @@ class PodWorker:
         self._reported_backoffs: set[tuple[str, str, int]] = set()
         self._prober = Prober(services.runtime, services.http, self.wake, self._record_probe_event, self._warn_probe)
         self._eviction: Eviction | None = None
+        self._last_report: tuple[str, core.PodStatus] | None = None
         self.is_refused = False
         self._discard = False
         self._unmounted = False
@@ -402,12 +403,14 @@ class PodWorker:
         services = self.services
         status = pod_status(pod, runtime, view, now, services.node.ip, services.runtime_name)
         self._record_backoff(pod, status)
-        if status == pod.status:
+        if status == pod.status or self._last_report == (pod.metadata.resourceVersion, status):
             return
         changed: core.Pod = meta.copy_of(pod)
         changed.status.CopyFrom(status)
         try:
-            self._store_pod(await services.client.update_status(changed))
+            self._store_pod(stored := await services.client.update_status(changed))
+            # Kubernetes drops the fields that its version lacks, so the stored status may never equal the reported one.
+            self._last_report = None if stored.status == status else (stored.metadata.resourceVersion, status)
         except errors.Conflict:
             await self._reread(pod)
         except errors.NotFound:

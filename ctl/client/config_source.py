@@ -206,8 +206,8 @@ def local_addresses(context: "GlobalFlags") -> Addresses:
     """The addresses in the state directory's file for kubectl; empty if the cluster has no HTTP API."""
     with suppress(OSError, ValueError):
         for cluster in entries(read_config(context.layout.kubeconfig), "clusters").values():
-            if grpc := mark_of(cluster).get("grpc"):
-                return Addresses(str(grpc), str(cluster.get("server") or ""))
+            if mark := mark_of(cluster):
+                return Addresses(str(mark.get("grpc") or ""), str(cluster.get("server") or ""))
     return Addresses()
 
 

@@ -12,6 +12,9 @@ from control.api.kinds import Kinds, by_name
 from control.api.pods.references import containers_of
 from control.api.serialization.custom_objects import PACKAGE
 
+LIST_NAMESPACE, LIST_NAME, LIST_KEY = "kube-system", "knarr-workload-images", "images"
+"""The ConfigMap with the images of all workloads, a line each. Only a cluster of 'ctl up --kubernetes' has it."""
+
 _TEMPLATED = ("replicationcontrollers", "replicasets", "deployments", "daemonsets", "statefulsets", "jobs")
 _POD_SPECS = {
     "Pod": attrgetter("spec"),

@@ -3,7 +3,8 @@
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from socket import IPPROTO_TCP, SO_KEEPALIVE, SOL_SOCKET, TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL
 from typing import Any
 
 import aiohttp
@@ -16,6 +17,7 @@ from control.client.http.proxy import Proxy, proxy_for, route_error
 
 CHECK_S = 60.0
 """How often the client certificate file is checked for changes, in seconds."""
+KEEPALIVE = {TCP_KEEPIDLE: 15, TCP_KEEPINTVL: 5, TCP_KEEPCNT: 6}
 PROXY_ERRORS = (ProxyError, ProxyConnectionError, ProxyTimeoutError)
 
 
@@ -92,6 +94,8 @@ class AsyncTransport:
             raise route_error(self.server, self._proxy, err, is_unsent) from err
         except PROXY_ERRORS as err:
             raise route_error(self.server, self._proxy, err, is_unsent=True) from err
+        if response.status == 401:  # the certificate may have expired, and its file may have a new one
+            self._check_at = 0.0
         if response.status == 401 and is_first and self._credentials.forget():
             response.close()
             await self.aclose()
@@ -155,6 +159,16 @@ class _Socket:
         await self._socket.close()
 
 
+def _enable_keepalive(response: aiohttp.ClientResponse) -> None:
+    """A watch sends nothing, so without probes it would never notice that the server's host has lost power."""
+    transport = response.connection.transport if response.connection else None
+    if transport is not None and (connection := transport.get_extra_info("socket")) is not None:
+        with suppress(OSError):  # it is closed already
+            connection.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1)
+            for option, value in KEEPALIVE.items():
+                connection.setsockopt(IPPROTO_TCP, option, value)
+
+
 class Body:
     """A streamed response body."""
 
@@ -168,6 +182,7 @@ class Body:
         try:
             if response.status >= 400:
                 raise Reply(response.status, response.headers.get("Content-Type", ""), await response.read()).error()
+            _enable_keepalive(response)
             async for chunk in response.content.iter_chunked(CHUNK_BYTES):
                 yield chunk
         except (aiohttp.ClientError, OSError) as err:

@@ -68,7 +68,11 @@ class _Status:
         self._conditions(status)
         if self.pod.metadata.HasField("generation"):
             status.observedGeneration = self.pod.metadata.generation
-        status.resourceClaimStatuses.extend(self.old.resourceClaimStatuses)  # a controller writes them
+        # The control plane writes these, and NodeRestriction forbids a node to change them.
+        status.resourceClaimStatuses.extend(self.old.resourceClaimStatuses)
+        status.nodeAllocatableResourceClaimStatuses.extend(self.old.nodeAllocatableResourceClaimStatuses)
+        if self.old.HasField("extendedResourceClaimStatus"):
+            status.extendedResourceClaimStatus.CopyFrom(self.old.extendedResourceClaimStatus)
         return status
 
     def _containers(self, status: core.PodStatus) -> None:

@@ -6,13 +6,14 @@ when it has changed or every 5 minutes.
 
 import asyncio
 import logging
+import re
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from control.api import meta
-from control.api.cluster.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, ROOTLESS, TUNNEL
+from control.api.cluster.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, ROOTLESS, TUNNEL, VERSION_SUFFIX
 from control.api.formats import quantity, times
 from control.client import Client, errors
 from control.kubelet.config.thresholds import DISK, MEMORY, PIDS
@@ -29,6 +30,10 @@ log = logging.getLogger(__name__)
 
 DECLARED_FEATURES = ("InPlacePodLevelResourcesVerticalScaling", "RestartAllContainersOnContainerExits")
 """Kubernetes' control plane allows these only on nodes that declare them. Sorted, as the API requires."""
+
+MINOR = 36
+VERSION = f"v1.{MINOR}.0{VERSION_SUFFIX}"
+"""The version of Kubernetes that this kubelet implements."""
 
 LEASE_S = 40
 HEARTBEAT_S = 10.0
@@ -56,7 +61,7 @@ class Identity:
     name: str
     ip: str
     port: int = 10250
-    version: str = "v1.36.0-knarr"
+    version: str = VERSION
     labels: tuple[tuple[str, str], ...] = ()
     pods_max: int = PODS_MAX
     pod_cidr: str = ""
@@ -78,6 +83,12 @@ class RuntimeHealth:
     version: str = ""
     problem: str = ""
     handlers: tuple[cri.RuntimeHandler, ...] = ()
+
+
+def kubelet_version(server_version: str) -> str:
+    """The version to report to an API server. Kubernetes' version skew policy forbids one newer than the server's."""
+    match = re.match(r"v1\.(\d+)\.\d+", server_version)
+    return match[0] + VERSION_SUFFIX if match and int(match[1]) <= MINOR else VERSION
 
 
 def node_labels(identity: Identity, machine: Machine) -> dict[str, str]:
@@ -237,6 +248,7 @@ class NodeReporter:
         """Returns the numbers of devices that plugins offer. ``Kubelet`` sets it."""
         self.node: core.Node | None = None
         self._reported_at = 0.0
+        self._last_report: tuple[str | None, core.NodeStatus] = None, core.NodeStatus()
         self._lease: Lease | None = None
         self._last_health = RuntimeHealth()
         self._images: list[core.ContainerImage] = []
@@ -274,19 +286,24 @@ class NodeReporter:
 
     async def _report(self) -> None:
         """Write the status if it differs from the API's: a controller may have marked the node as unreachable."""
+        if self.client.is_http:  # each time, since the control plane may have been upgraded
+            self.identity = replace(self.identity, version=kubelet_version((await self.client.version()).version))
         self.node = await (self._read() if self.node is not None else self._register())
         await self._update_runtime_cidr(self.node.spec.podCIDR)
         await self._list_images()
         now, health = self.now(), await self._health()
         due = not 0 <= now - self._reported_at < STATUS_EVERY_S
         changed = self._changed_node(self.node, health, now)
-        if due or not equal_ignoring_heartbeat(changed.status, self.node.status):
+        # Kubernetes drops the fields that its version lacks, so compare with what was sent, if that is still stored.
+        version, sent = self._last_report
+        current = sent if version == self.node.metadata.resourceVersion else self.node.status
+        if due or not equal_ignoring_heartbeat(changed.status, current):
             try:
                 self.node = await self.client.update_status(changed)
             except (errors.Conflict, errors.Forbidden):  # such as a changed taint, for which Kubernetes returns 403
                 newest = await self.client.get(core.Node, self.identity.name)
                 self.node = await self.client.update_status(self._changed_node(newest, health, now))
-            self._reported_at = now
+            self._reported_at, self._last_report = now, (self.node.metadata.resourceVersion, changed.status)
 
     async def _list_images(self) -> None:
         with suppress(RuntimeCallError, TimeoutError):  # the last list stays

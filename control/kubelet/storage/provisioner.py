@@ -31,8 +31,8 @@ class Provisioner:
         self.client, self.recorder, self.node, self.root = client, recorder, node, root
         self.queue = WorkQueue()
         selector = f"{claims.NODE_FIELD}={node}" if node else ""
-        self.claims = Informer(client, core.PersistentVolumeClaim, field_selector=selector)
-        self.volumes = Informer(client, core.PersistentVolume, field_selector=selector)
+        self.claims = Informer(client, core.PersistentVolumeClaim, field_selector=selector, is_selector_optional=True)
+        self.volumes = Informer(client, core.PersistentVolume, field_selector=selector, is_selector_optional=True)
         self.claims.add_handler(self._claim_changed)
         self.volumes.add_handler(self._volume_changed)
 
@@ -111,6 +111,10 @@ class Provisioner:
         namespace = claim.metadata.namespace
         try:
             source = claims.clone_source(claim, lambda name: self.claims.get(f"{namespace}/{name}"), self.volumes.get)
+            if not self._serves(node := claims.node_of(source)):  # kube-scheduler does not consider data sources
+                raise claims.DataSourceError(
+                    f"the source is on node {node}: create the claim again, and select that node for its pod"
+                )
             await in_thread(clone_directory, self.root / source.metadata.name, path)
         except (claims.DataSourceError, OSError) as err:
             self.recorder.warning(claim, "ProvisioningFailed", f"cannot clone on node {self.node}: {err}")

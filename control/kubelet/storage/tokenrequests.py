@@ -1,6 +1,7 @@
 """Requests tokens for a pod's service account from the API server."""
 
 from control.client import Client, errors
+from control.kubelet.authorizer_lag import when_authorized
 from control.kubelet.decisions.env import ConfigError
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest
@@ -14,6 +15,6 @@ async def request_token(client: Client, pod: core.Pod, audience: str, lifetime_s
         request.spec.expirationSeconds = lifetime_s
     account = pod.spec.serviceAccountName or "default"
     try:
-        return await client.create_token(pod.metadata.namespace, account, request)
+        return await when_authorized(lambda: client.create_token(pod.metadata.namespace, account, request))
     except errors.ApiError as err:
         raise ConfigError(f'cannot get a token for service account "{account}": {err.message}') from err

@@ -57,6 +57,8 @@ async def revoke(
     Certificates issued later are valid. For the group system:masters and for control plane nodes, use 'ctl recover
     --new-keys' instead.
     """
+    if client.is_http and not (version := (await client.version()).version).endswith("+knarr"):
+        raise CtlError(f"revoking certificates needs knarr's API server, but this cluster runs Kubernetes {version}")
     users = [re.sub(r"^nodes?/", PREFIX, name) for name in names]
     control_planes = (await client.list(Node, label_selector=CONTROL_PLANE)).items
     privileged = {PREFIX + node.metadata.name for node in control_planes}

@@ -8,6 +8,7 @@ import logging
 import math
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -89,7 +90,10 @@ class Plugins:
                 await self._client.list(ResourceSlice, field_selector=f"spec.nodeName={self._node}")
             ).items:
                 if resource_slice.spec.driver not in self.device_drivers:
-                    await self._client.delete(ResourceSlice, resource_slice.metadata.name)
+                    with suppress(errors.NotFound):
+                        await self._client.delete(ResourceSlice, resource_slice.metadata.name)
+        except errors.NotFound:
+            log.debug("the API server does not serve ResourceSlices")  # v1 is new in Kubernetes 1.34
         except errors.ApiError as err:
             log.info("cannot delete the devices of a driver that is gone, will retry", extra={"cause": err.message})
             self._wipe_at = time.monotonic() + WIPE_DELAY_S
