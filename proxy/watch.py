@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from control.api import meta
 from control.api.cluster.events import REFUSED
 from control.api.gateway.names import is_gateway_service
+from control.api.networking.hostnames import most_specific
 from control.client import Client, Informer
 from control.client.events import EventRecorder
 from knarr.linux import host_access
@@ -285,6 +286,10 @@ class ServiceWatch:
         """The IPv4 address at which this node's pods reach its host; empty until the node has a pod network."""
         pods = next((site.pods for site in self._sites if site.pods), "")
         return host_access.host_address(source_address(str(ip_network(pods)[-2])) if pods and ":" not in pods else "")
+
+    def route_address(self, name: str) -> str:
+        """The cluster IP at which an Ingress or a Gateway serves this hostname; empty if none does."""
+        return most_specific(self._ingresses.hostnames, name) or ""
 
     def services_at(self, address: str) -> list[Service]:
         """The services with this cluster IP."""

@@ -6,7 +6,9 @@ from pathlib import Path
 
 from control.addons.metrics_api import MetricsApi
 from control.addons.proxy_access import ProxyAccessController
+from control.addons.published import PublishedListsController
 from control.addons.serving_approver import ServingApprover
+from control.addons.unsupported_fields import report_unsupported_fields
 from control.apiserver.rest.connections import serving
 from control.client.flags import add_client_flags, client_of, client_tls
 from control.controllers.controller import Environment
@@ -41,12 +43,14 @@ async def serve(args: argparse.Namespace) -> None:
     tls = TLS(args.tls_cert_file, args.tls_private_key_file, args.requestheader_client_ca_file)
     async with client_of(args, "knarr-addons") as client:
         env = Environment(client)
+        report_unsupported_fields(env)
         controllers = [
             ServiceLBController(env, args.load_balancer_cidr),
             IngressController(env),
             GatewayController(env),
             NodeIPAMController(env, args.cluster_cidr),
             ProxyAccessController(env),
+            PublishedListsController(env),
             ServingApprover(env),
         ]
         async with (

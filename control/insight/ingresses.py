@@ -1,12 +1,21 @@
 """Explains an Ingress by following a request: class, listener, precedence, certificate, Service and pod. Pure."""
 
+import shlex
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
 from control.api import meta
 from control.api.networking.hostnames import patterns_of
-from control.api.networking.ingress import CLASS, NAME, NAMESPACE, certificate_errors, certificate_problem, is_served
+from control.api.networking.ingress import (
+    CLASS,
+    NAME,
+    NAMESPACE,
+    certificate_errors,
+    certificate_problem,
+    class_of,
+    is_served,
+)
 from control.api.networking.ingress_annotations import NGINX, AccessError, access_of, ignored_annotations, restrictions
 from control.api.networking.precedence import PROTOCOLS, REWRITE, backend_protocol, find_port, path_match
 from control.insight import certificates, listeners, services, shadowing
@@ -26,12 +35,14 @@ PATHS_MAX = 20
 def why_ingress(ingress: Ingress, cluster: ClusterView) -> pb.WhyResponse:
     """Explain whether requests reach the pods behind an Ingress."""
     classes = {ingress_class.metadata.name: ingress_class for ingress_class in cluster.list("ingressclasses")}
-    checks, class_name = Checklist(), ingress.spec.ingressClassName
+    checks, class_name = Checklist(), class_of(ingress)
     if "ingressclasses" in cluster.hidden:
         checks.skip("class, listener and route precedence", "you may not list IngressClasses")
     elif class_name not in classes:
         cause = f"its class {class_name} does not exist" if class_name else "it has no class"
         steps = [("ctl get ingressclasses", "list the classes")]
+        if class_name:
+            steps.insert(0, (f"ctl create ingressclass {shlex.quote(class_name)}", "let knarr serve this class"))
         if CLASS in classes:
             steps.insert(0, set_field(ingress, "/spec/ingressClassName", CLASS, "use the built-in class"))
         return build_response(ingress, f"Ingress {ingress.metadata.name} is not served: {cause}.", steps=steps)

@@ -44,6 +44,18 @@ class Directory(Protocol):
     def host_address(self) -> str:
         """The IPv4 address at which this node's pods reach its host; empty if there is none."""
 
+    def route_address(self, name: str) -> str:
+        """The cluster IP at which an Ingress or a Gateway serves this hostname; empty if none does."""
+
+
+def resolve_route(name: str, kind: int, directory: Directory) -> LookupResult | None:
+    """Resolve the host of an Ingress or a route. Its other records, such as MX and TXT, are left to its own servers.
+
+    This is not part of :func:`resolve`, or a route to an ExternalName Service of the same name would lead to itself.
+    """
+    address = directory.route_address(name) if kind in (QTYPE.A, QTYPE.AAAA) and name != "localhost" else ""
+    return LookupResult(_addresses(name, kind, [address])) if address not in ("", "None") else None
+
 
 def resolve(name: str, kind: int, zone: str, directory: Directory) -> LookupResult | None:
     """Resolve ``name`` (lower case, no final dot) and ``kind`` (a QTYPE). None if the name is not the cluster's."""

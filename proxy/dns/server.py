@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 from knarr.dns import server
 from knarr.dns.upstream import PORT, Upstream
-from proxy.dns.records import Directory, authority, resolve
+from proxy.dns.records import Directory, authority, resolve, resolve_route
 from proxy.userspace.redirects import PROTOCOLS, Redirects
 from proxy.userspace.sockets import mark_for_firewall
 
@@ -24,8 +24,8 @@ class Resolver(server.Resolver):
         self.zone, self.directory = zone, directory
 
     def find(self, name: str, kind: int) -> server.LookupResult | None:
-        """See :func:`resolve`."""
-        return resolve(name, kind, self.zone, self.directory)
+        """See :func:`resolve` and :func:`resolve_route`."""
+        return resolve(name, kind, self.zone, self.directory) or resolve_route(name, kind, self.directory)
 
 
 async def serve(resolver: Resolver, address: str, redirects: Redirects) -> None:

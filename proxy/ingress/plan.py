@@ -21,6 +21,7 @@ from control.api import meta
 from control.api.gateway.names import is_gateway_service
 from control.api.networking.ingress import NAME, NAMESPACE
 from control.api.networking.precedence import H2C, find_port
+from knarr.linux.host_access import shift_port
 from protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.planning.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
@@ -68,11 +69,14 @@ def pem_of(secret: Secret) -> str:
 class Planner:
     """Collects the routers and the targets of a plan."""
 
-    def __init__(self, directory: Directory) -> None:
-        self.directory = directory
+    def __init__(self, directory: Directory, lowest_port: int = 0) -> None:
+        """The host shifts the ports below ``lowest_port``. Its URLs with the shifted ports also work in pods."""
+        self.directory, self._lowest_port = directory, lowest_port
         self._listeners: list[Plan] = []
         self._routers: dict[str, Plan] = {}
         self._targets: dict[str, Plan] = {}
+        self.hostnames: dict[str, str] = {}
+        """For the cluster DNS: the cluster IP at which each hostname pattern of a route is served."""
 
     def result(self) -> Plan:
         """The plan. It is empty if there is nothing to serve."""
@@ -90,6 +94,12 @@ class Planner:
             if listener.port_name == port.name
         ]
         addresses += [(address, port.port, ()) for address in more_addresses]
+        hosts = router["hosts"].items()
+        if hostnames := {route.get("hostname") or host for host, routes in hosts for route in routes} - {""}:
+            self.hostnames = dict.fromkeys(hostnames, service.spec.clusterIP) | self.hostnames
+            shifted = shift_port(port.port, self._lowest_port)
+            if all(other.port != shifted for other in service.spec.ports):
+                addresses.append((service.spec.clusterIP, shifted, ()))
         self._listeners += [
             {"address": address, "port": number, "router": name, "sources": list(sources)}
             for address, number, sources in addresses

@@ -14,6 +14,7 @@ from control.api.gateway.gateways import certificate_secrets, resolve_gateways, 
 from control.api.networking.ingress import TLS_SECRET, is_served, secrets_of
 from control.client import Client, Informer
 from control.client.custom import CustomInformers
+from knarr.linux.host_access import lowest_host_port
 from knarr.tasks import start_task
 from protos.k8s.core_v1_pb2 import Namespace, Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
@@ -61,6 +62,8 @@ class IngressWatch:
         self._watches: dict[Scope, tuple[Informer[Any], asyncio.Future[None]]] = {}
         self._watched: dict[str, dict[str, Any]] = {"secrets": {}, "namespaces": {}}
         self._wake = asyncio.Event()
+        self.hostnames: dict[str, str] = {}
+        """See ``Planner``."""
 
     def wake(self) -> None:
         """Plan again soon, because objects may have changed."""
@@ -109,9 +112,10 @@ class IngressWatch:
         if selects_namespaces(gateways):
             scopes.add((Namespace, "", ""))
         await self._update_watches(scopes, tasks)
-        planner = Planner(self._directory)
+        planner = Planner(self._directory, lowest_host_port())
         add_ingresses(planner, ingresses, classes, self._watched["secrets"])
         add_gateways(planner, self)
+        self.hostnames = planner.hostnames
         return planner.result()
 
     async def _update_watches(self, scopes: set[Scope], tasks: asyncio.TaskGroup) -> None:

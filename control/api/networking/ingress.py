@@ -1,6 +1,6 @@
 """Which Ingresses knarr's proxies serve, and at which Service. Shared by the controller and the proxies."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from functools import lru_cache
 
 from control.api.networking.ingress_annotations import AUTH_SECRET, auth_secret_name
@@ -15,6 +15,12 @@ DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
 """Annotation that marks the class for ingresses that name none."""
 LEGACY_CLASS = "kubernetes.io/ingress.class"
 """Annotation of an ingress: its class. It is older than the field ``spec.ingressClassName``."""
+MISSING_CLASS = (
+    "IngressClass {name} does not exist, so knarr does not serve this Ingress; "
+    "to serve it, run: ctl create ingressclass {name}"
+)
+CLASS_LIST = "knarr-ingress-classes"
+"""The ConfigMap in NAMESPACE whose keys are the IngressClasses. Only a cluster of 'ctl up --kubernetes' has it."""
 
 TLS_SECRET = "kubernetes.io/tls"
 """The type of the secrets that hold certificates of ingresses."""
@@ -23,9 +29,20 @@ NAMESPACE, NAME = "kube-system", "ingress"
 """The Service whose addresses serve all Ingresses. It has no selector: the proxy on each node handles the requests."""
 
 
+def class_of(ingress: Ingress) -> str:
+    """The name of the Ingress's class; empty if it has none."""
+    return ingress.spec.ingressClassName or ingress.metadata.annotations.get(LEGACY_CLASS, "")
+
+
+def missing_class_warning(ingress: Ingress, classes: Container[str]) -> str:
+    """The warning about an Ingress that names a class that does not exist; otherwise empty."""
+    name = class_of(ingress)
+    return MISSING_CLASS.format(name=name) if name and name not in classes else ""
+
+
 def is_served(ingress: Ingress, classes: Mapping[str, IngressClass]) -> bool:
     """Whether the class of the ingress, looked up in ``classes``, is one that the cluster's proxies serve."""
-    ingress_class = classes.get(ingress.spec.ingressClassName)
+    ingress_class = classes.get(class_of(ingress))
     return ingress_class is not None and ingress_class.spec.controller == CONTROLLER
 
 

@@ -233,6 +233,14 @@ def _default_class(native: str, request: Request, feed: Feed) -> None:
         setattr(request.obj.spec, field, max(defaults, key=_creation_time).metadata.name)
 
 
+def ingress_class_warning(request: Request, feed: Feed) -> str:
+    """The warning about an Ingress whose class does not exist; empty for any other object."""
+    if request.obj is None or request.kind.native != "Ingress":
+        return ""
+    entries = feed.cache(INGRESS_CLASSES).items(INGRESS_CLASSES.registry_prefix)
+    return ingress.missing_class_warning(request.obj, {entry.obj.metadata.name for entry in entries})
+
+
 def _creation_time(obj: ApiObject) -> int:
     return obj.metadata.creationTimestamp.seconds
 

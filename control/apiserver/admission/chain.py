@@ -84,6 +84,8 @@ class AdmissionChain:
         if request.subresource in ("", "ephemeralcontainers"):
             reports_unsupported = plugins.UNSUPPORTED_SETTINGS in self.enabled
             findings = warnings.check_and_warn(request.kind, request.obj, request.old, reports_unsupported)
+            if reports_unsupported and (warning := admission.ingress_class_warning(request, self._feed)):
+                warnings.add(warning)
         if (request.verb == "create" or request.subresource == "resize") and plugins.LIMIT_RANGER in self.enabled:
             admission.check_limits(request.kind, request.obj, self._feed)
         if plugins.POD_SECURITY in self.enabled:

@@ -1,7 +1,14 @@
 """The ingress status controller: reports the address of a service that it creates for the first ingress."""
 
 from control.api import meta
-from control.api.networking.ingress import NAME, NAMESPACE, certificate_errors, is_served, secrets_of
+from control.api.networking.ingress import (
+    NAME,
+    NAMESPACE,
+    certificate_errors,
+    is_served,
+    missing_class_warning,
+    secrets_of,
+)
 from control.api.networking.ingress_annotations import AccessError, access_of, ignored_annotations
 from control.client import errors
 from control.controllers.controller import Controller, Environment
@@ -45,9 +52,11 @@ class IngressController(Controller):
         ingress = self.ingresses.get(key)
         if ingress is None:
             return
-        is_managed = is_served(
-            ingress, {ingress_class.metadata.name: ingress_class for ingress_class in self.classes.list()}
-        )
+        classes = {ingress_class.metadata.name: ingress_class for ingress_class in self.classes.list()}
+        is_managed = is_served(ingress, classes)
+        # With an address, it is served by another controller, which may need no IngressClass.
+        if (warning := missing_class_warning(ingress, classes)) and not ingress.status.loadBalancer.ingress:
+            self.recorder.warning(ingress, "MissingIngressClass", warning)
         if is_managed:
             for name, problem in certificate_errors(ingress, self.secrets.get):
                 message = f"Secret {name} {problem}: clients get the certificate of another host, or none"

@@ -10,15 +10,13 @@ from control.api import errors, meta
 from control.api.cluster import default_objects
 from control.api.serialization.encode import encode
 from control.client import Client
-from ctl.local.host import processes
 from ctl.local.host.clients import client_of
 from ctl.local.host.converge import Reporter
 from ctl.local.host.readiness import waiting_for
 from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import control_plane
-from ctl.local.state.errors import ComponentFailed, LocalClusterError
+from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.pki import METRICS_SERVICE
-from ctl.local.upstream import roles
+from ctl.local.upstream import ingress_warning, roles
 from knarr.files import replace_file
 from protos.k8s.apiregistration_v1_pb2 import APIService
 from protos.k8s.core_v1_pb2 import ConfigMap, Service, ServiceAccount
@@ -26,7 +24,7 @@ from protos.k8s.core_v1_pb2 import ConfigMap, Service, ServiceAccount
 CHECKSUM = "knarr.dev/checksum"
 """The annotation of the objects that knarr keeps up to date, with the checksum of what it last wrote."""
 METRICS_API = "v1beta1.metrics.k8s.io"
-POLL_S, SETTLE_S = 0.1, 90.0
+POLL_S, SETTLE_S = 0.1, 60.0
 
 
 async def install(cluster: LocalCluster, report: Reporter) -> None:
@@ -39,6 +37,7 @@ async def install(cluster: LocalCluster, report: Reporter) -> None:
     async with client_of(cluster, field_manager="knarr") as client:
         for obj in (
             *roles.objects(bool(settings.hollow)),
+            *ingress_warning.objects(),
             default_objects.storage_class(),
             default_objects.ingress_class(),
             default_objects.dns_service(settings.cluster_dns),
@@ -52,11 +51,9 @@ async def finish(cluster: LocalCluster, report: Reporter) -> None:
     async with client_of(cluster, field_manager="knarr") as client:
         for obj in _metrics_objects(cluster):
             await _ensure(cluster, client, obj, report)
-        with waiting_for("the controllers to start", cluster.layout.log("controllers")):
-            while True:
-                problem = await _pending(client)
-                _check_running(cluster)  # kube-controller-manager is healthy before it has checked all its flags
-                if not problem or asyncio.get_running_loop().time() > deadline:
+        with waiting_for("the default service account and the metrics API", cluster.layout.log("controllers")):
+            while problem := await _pending(client):
+                if asyncio.get_running_loop().time() > deadline:
                     break
                 await asyncio.sleep(POLL_S)
     if problem:  # not an error, because the user may have disabled the controller
@@ -119,10 +116,3 @@ async def _pending(client: Client) -> str:
     if _is_other_server(api) or any(condition.status == "True" for condition in api.status.conditions):
         return ""
     return f"the APIService {METRICS_API} is not available"
-
-
-def _check_running(cluster: LocalCluster) -> None:
-    for component in control_plane(cluster):
-        if processes.find(component, cluster.layout) is None:
-            log = cluster.layout.log(component.name)
-            raise ComponentFailed(component.name, "exited", log, processes.log_tail(log))

@@ -5,6 +5,8 @@ from typing import Any
 
 from control.api.cluster import apiservers
 from control.api.gateway import names as gateway
+from control.api.networking import ingress
+from control.api.pods import images
 from control.api.security import component_roles, jointokens, nodecertificates
 from control.api.security.component_roles import EVENTS, GROUP, PROXY_ON_DEMAND, PROXY_SUBJECTS, READ, rule, subject
 from control.api.storage import claims
@@ -28,6 +30,9 @@ ADDONS = (
     rule(READ, gateway.GROUP, " ".join(_GATEWAY_PLURALS)),
     rule("update", gateway.GROUP, " ".join(f"{plural}/status" for plural in _GATEWAY_PLURALS)),
     rule("create", gateway.GROUP, "gatewayclasses"),
+    # Events for unsupported fields.
+    rule("list watch", "", "persistentvolumeclaims persistentvolumes"),
+    rule("list watch", "storage.k8s.io", "storageclasses"),
     # Pod CIDRs and metrics.
     rule("update", "", "nodes"),
     rule("get", "", "nodes/stats"),
@@ -36,6 +41,11 @@ ADDONS = (
     rule("create", GROUP, "roles rolebindings"),
     rule("update delete", GROUP, "roles rolebindings", PROXY_ON_DEMAND),
     rule("update", GROUP, "clusterroles", PROXY_ON_DEMAND),
+    # The published lists.
+    rule("list watch", "", "podtemplates replicationcontrollers"),
+    rule("list watch", "apps", "controllerrevisions daemonsets deployments replicasets statefulsets"),
+    rule("list watch", "batch", "cronjobs jobs"),
+    rule("create patch", "", "configmaps", f"{images.LIST_NAME} {ingress.CLASS_LIST}"),
     # Serving certificates of kubelets.
     rule("list watch", "certificates.k8s.io", "certificatesigningrequests"),
     rule("update", "certificates.k8s.io", "certificatesigningrequests/approval"),
@@ -74,7 +84,7 @@ def objects(has_hollow_nodes: bool) -> Iterator[Any]:
         rules=[rule("get list", "metrics.k8s.io", "pods")],
     )
     metadata = {"name": "knarr:node-settings", "namespace": apiservers.NAMESPACE}
-    yield rbac.Role(metadata=metadata, rules=[rule(READ, "", "configmaps", apiservers.NAME)])
+    yield rbac.Role(metadata=metadata, rules=[rule(READ, "", "configmaps", f"{apiservers.NAME} {images.LIST_NAME}")])
     reference = rbac.RoleRef(apiGroup=GROUP, kind="Role", name=metadata["name"])
     yield rbac.RoleBinding(metadata=metadata, subjects=[NODES], roleRef=reference)
 

@@ -63,6 +63,7 @@ create = cli.Group(
         "cronjob": "ctl.verbs.create.workloads:cron_job",
         "deployment": "ctl.verbs.create.workloads:deployment",
         "ingress": "ctl.verbs.create.ingress:ingress",
+        "ingressclass": "ctl.verbs.create.ingress:ingress_class",
         "job": "ctl.verbs.create.workloads:job",
         "namespace": "ctl.verbs.create.configuration:namespace",
         "poddisruptionbudget": "ctl.verbs.create.limits:disruption_budget",

@@ -1,8 +1,9 @@
-"""``ctl create ingress``."""
+"""``ctl create ingress`` and ``ctl create ingressclass``."""
 
 import re
 from collections.abc import Sequence
 
+from control.api.networking.ingress import CONTROLLER
 from ctl.client.objects.generators import parse_pair
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
@@ -43,6 +44,12 @@ def ingress(
     for text in rules:
         _add(obj.spec, text)
     return obj
+
+
+@generator("ingressclass")
+def ingress_class(name: str = cli.argument()) -> networking.IngressClass:
+    """Create an ingress class that knarr serves, for manifests that name another: 'ctl create ingressclass nginx'."""
+    return networking.IngressClass(metadata={"name": name}, spec={"controller": CONTROLLER})
 
 
 def _add(spec: networking.IngressSpec, text: str) -> None:

@@ -63,6 +63,9 @@ class Cluster:
     def host_address(self) -> str:
         return "10.244.0.1"
 
+    def route_address(self, name: str) -> str:
+        return "10.96.0.80" if name in ("login.test", "localhost", f"web.default.svc.{ZONE}") else ""
+
     def services_at(self, address: str) -> list[Service]:
         return [obj for obj in self._services.values() if obj.spec.clusterIP == address]
 
