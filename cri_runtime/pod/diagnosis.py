@@ -34,9 +34,18 @@ def diagnose(spec: Spec) -> dict[str, Any]:
     try:
         hidden = [{"mount_path": mount["target"], "names": _hidden_names(spec, mount)} for mount in spec["mounts"]]
         facts = {"hidden_files": [entry for entry in hidden if entry["names"]], "program": _program(spec)}
-        return facts | file_errors.explain(spec, partial(_stat, spec))
+        sources = [_describe_source(mount) for mount in spec["mounts"] if "lower" not in mount]
+        errors = file_errors.explain(spec, partial(_stat, spec))
+        return {**facts, **errors, "mount_sources": sources, "user": spec["process"]["uid"]}
     except OSError:
         return {}
+
+
+def _describe_source(mount: Mount) -> dict[str, Any]:
+    is_empty = False
+    with suppress(OSError), os.scandir(mount["source"]) as entries:
+        is_empty = not any(entries)
+    return {"mount_path": mount["target"], "is_directory": Path(mount["source"]).is_dir(), "is_empty": is_empty}
 
 
 def _hidden_names(spec: Spec, mount: Mount) -> list[str]:

@@ -30,7 +30,7 @@ from cri_runtime.engine.networks.endpoints import ENDPOINT, unsupported_options
 from knarr.rpc.blocking_client import CallFailed
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
-from protos.knarr.pods_pb2 import ContainerLayout
+from protos.knarr.pods_pb2 import ContainerLayout, InspectContainerRequest
 
 routes = web.RouteTableDef()
 
@@ -205,6 +205,14 @@ async def shut_down(request: web.Request) -> web.Response:
     containers = engine_of(request).containers
     await containers.shut_down(int_param(request, "t") or 0)
     return json_response({"Containers": len(containers.all())})
+
+
+@routes.get("/knarr/containers/{name}/diagnosis")
+async def diagnose(request: web.Request) -> web.Response:
+    """A knarr extension for ``ctl why``: the facts of ``cri_runtime/pod/diagnosis.py``."""
+    query = InspectContainerRequest(container_id=container_of(request).cri_id, with_diagnosis=True)
+    layout = await engine_of(request).runtime.pods.InspectContainer(query)
+    return json_response(json.loads(layout.diagnosis or "{}"))
 
 
 @routes.get("/events")
