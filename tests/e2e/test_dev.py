@@ -264,7 +264,8 @@ def test_a_pod_that_cannot_unpack_files_is_replaced(app: Directory, restriction:
     app.sh(f"ctl dev --down {namespace}")
 
 
-def test_a_terminal_shows_the_services_and_takes_keys(app: Directory) -> None:
+@pytest.mark.parametrize("place", ["pods", "engine"])
+def test_a_terminal_shows_the_services_and_takes_keys(app: Directory, place: str) -> None:
     namespace = f"--namespace={app.path.name}"
     chatter = "import signal, sys, time; signal.signal(15, lambda *_: sys.exit()); print('worker up'); time.sleep(999)"
     worker = {"image": "tools", "command": ["python3", "-uc", chatter], "restart": "always"}
@@ -272,9 +273,10 @@ def test_a_terminal_shows_the_services_and_takes_keys(app: Directory) -> None:
     app.save("compose.yaml", json.dumps({"services": {"web": web, "worker": worker, "unused": worker}}))
     app.save("Dockerfile", DOCKERFILE.replace("FROM tools", "FROM late-base"))
     app.sh("ctl up && ctl image tag tools late-base")
-    with in_terminal([*app.host.as_user, "env", f"--chdir={app.path}", "ctl", "dev", namespace, "web"]) as terminal:
-        terminal.expect(":8300")
-        terminal.expect("| worker up")
+    command = ["ctl", "dev", namespace, f"--run-on={place}", "web"]
+    with in_terminal([*app.host.as_user, "env", f"--chdir={app.path}", *command]) as terminal:
+        terminal.expect("1 web     ready      http://127.0.0.1:8300\n2 worker  ready\n[all]")
+        terminal.expect("\nworker  | worker up")
         assert not re.search("not ready|COPY|created|starting|building|unused", terminal.text())
         terminal.press("s")
         terminal.expect("LAST BUILD")
@@ -286,15 +288,16 @@ def test_a_terminal_shows_the_services_and_takes_keys(app: Directory) -> None:
         terminal.expect("[worker]")
         app.expect_page(f"{url}/?hidden", "one")
         terminal.press("x")
-        terminal.expect("| worker up", 2)
+        terminal.expect("| worker up", 3)  # the selection has repeated the first
+        assert "?hidden" not in terminal.text()
         terminal.press("1")
         terminal.expect("[web]")
         app.expect_page(f"{url}/?shown", "one")
         terminal.expect("?shown")
-        assert "?hidden" not in terminal.text()
+        assert re.search(r"(?s)Logs of web.*\?hidden.*\?shown", terminal.text())
 
         app.save("Dockerfile", DOCKERFILE.replace("FROM tools", "FROM late-base") + "RUN cat /late > /site/late\n")
-        terminal.expect("web  failed")
+        terminal.expect("1 web     failed")
         assert "No such file" in terminal.text()
         app.sh("printf 'FROM tools\\nRUN echo fixed > /late' | ctl image build -t late-base -")
         terminal.press("r")

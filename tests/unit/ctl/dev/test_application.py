@@ -271,7 +271,9 @@ class Watched:
     def __init__(self, loaded):
         self.client, self._pods = AsyncMock(), []
         self.client.why.return_value = WhyResponse(is_problem=True, summary="It is crash-looping.")
-        self._reporter = Reporter(None, self.client, SimpleNamespace(of_revision=lambda _: self._pods, all=list))
+        self._reporter = Reporter(
+            None, self.client, SimpleNamespace(of_revision=lambda _: self._pods, all=list, terminating=list)
+        )
         self._reporter.expect(prepare(loaded.documents, "p", loaded.service_of, {}), [], loaded.possible_one_shots())
 
     def observe(self, **status):

@@ -6,26 +6,38 @@ import pytest
 
 from ctl.dev.application import Selection, load_application
 from ctl.dev.selection import select_services
-from ctl.dev.status import ServiceStatus, progress_lines, with_builds
+from ctl.dev.status import ServiceStatus, summary_lines, with_builds
 from ctl.lib.errors import CtlError
 from ctl.projects.watch.builder import Build
+from ctl.projects.watch.loop import Delay
 
 READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready", ["app"])]
 
 
 @pytest.mark.parametrize(
-    ("workloads", "builds", "lines"),
+    ("workloads", "builds", "delays", "text"),
     [
-        ([], {"app": Build(is_running=True)}, ["app  building"]),
-        ([], {"app": Build(finished_at=1)}, ["app  starting"]),
-        (READY, {"app": Build(finished_at=1), "base": Build(finished_at=1)}, []),
-        (READY, {"app": Build(is_running=True)}, ["api     building", "worker  building"]),
-        (READY, {"base": Build(error="output\nerror: no such file")}, ["base  failed  error: no such file"]),
-        ([ServiceStatus("db", "failed", error="it exits\n  - a detail")], {}, ["db  failed  it exits"]),
+        ([], {"app": Build(is_running=True)}, {}, "1 app building"),
+        ([], {"app": Build(finished_at=1)}, {}, "1 app starting"),
+        (READY, {"app": Build(), "base": Build()}, {}, "1 api ready 2 base completed 3 worker ready"),
+        (READY, {"app": Build(is_running=True)}, {}, "1 api building 2 worker building"),
+        (READY[:1], {"app": Build(error="output\nerror: no file")}, {}, "1 api failed error: no file"),
+        (READY[:1], {"app": Build(finished_at=1)}, {"app": Delay("waiting")}, "1 api starting waiting"),
+        (READY[:1], {"app": Build(finished_at=1)}, {"app": Delay("refused", True)}, "1 api failed refused"),
+        ([ServiceStatus("db", "failed", error="it exits\n  - a detail")], {}, {}, "1 db failed it exits"),
     ],
 )
-def test_each_service_that_is_not_settled_has_one_line(workloads, builds, lines):
-    assert progress_lines(with_builds(workloads, builds)) == lines
+def test_each_service_has_one_line(workloads, builds, delays, text):
+    assert " ".join(summary_lines(with_builds(workloads, builds, delays), 80, 10)).split() == text.split()
+
+
+def test_many_services_keep_their_numbers_and_urls_in_a_small_terminal():
+    urls = ["redis://127.0.0.1:6379", "http://10.0.0.1:80", "http://a.localhost"]
+    statuses = [ServiceStatus(f"service-{n}", "ready", urls=urls if n % 5 == 0 else ()) for n in range(1, 26)]
+    lines = summary_lines(statuses, 80, 10)
+    assert len(lines) <= 10 and max(map(len, lines)) <= 80
+    assert all(f"{n} service-{n}" in "".join(lines) for n in range(1, 26))
+    assert "".join(lines).count("http://a.localhost") == 5
 
 
 @pytest.fixture

@@ -1,0 +1,100 @@
+"""Where a Compose project runs, which builds a service waits for, and when a container is ready."""
+
+import pytest
+
+from control.insight.docker import Container
+from ctl.dev.engine.report import state_of
+from ctl.dev.placement import Presence, choose_placement
+from ctl.lib.errors import CtlError
+from ctl.projects.compose.loader import Options, load
+from ctl.projects.watch.dependencies import awaited_build
+
+FAITHFUL, UNFAITHFUL = "web: {image: a}", "web: {image: a, user: app}"
+
+
+@pytest.fixture
+def project_with(tmp_path):
+    def read(services):
+        (tmp_path / "compose.yaml").write_text(f"services: {{{services}}}")
+        return load(Options(), tmp_path, {}, print)
+
+    return read
+
+
+@pytest.mark.parametrize(
+    ("services", "requested", "existing", "place", "warns"),
+    [
+        (FAITHFUL, "", {}, "pods", False),
+        (UNFAITHFUL, "", {}, "engine", False),
+        (UNFAITHFUL, "pods", {}, "pods", False),
+        (UNFAITHFUL, "", {"pods": Presence.DATA}, "pods", False),
+        (UNFAITHFUL, "", {"pods": Presence.DEPLOYED, "engine": Presence.COMPOSE_RUNNING}, "pods", False),
+        (FAITHFUL, "", {"engine": Presence.DATA}, "engine", False),
+        (FAITHFUL, "", {"pods": Presence.DATA, "engine": Presence.COMPOSE_STOPPED}, "pods", True),
+        (FAITHFUL, "engine", {"pods": Presence.DATA}, "engine", True),
+    ],
+)
+def test_a_project_runs_where_its_data_is_or_else_where_it_keeps_its_meaning(
+    project_with, services, requested, existing, place, warns
+):
+    placement = choose_placement(project_with(services), requested, existing)
+    assert (placement.runs_on, bool(placement.warning)) == (place, warns)
+
+
+@pytest.mark.parametrize(
+    ("requested", "existing", "remedy"),
+    [
+        ("engine", {"pods": Presence.DEPLOYED}, "--down"),
+        ("", {"pods": Presence.DATA, "engine": Presence.DATA}, "--run-on"),
+    ],
+)
+def test_a_project_is_neither_deployed_twice_nor_given_arbitrary_data(project_with, requested, existing, remedy):
+    with pytest.raises(CtlError, match=remedy):
+        choose_placement(project_with(FAITHFUL), requested, existing)
+
+
+@pytest.mark.parametrize(
+    ("name", "unbuilt", "building", "failed", "awaited"),
+    [
+        ("api", "", "web", "worker", ""),
+        ("web", "", "migrate", "", "migrate"),
+        ("api", "", "", "migrate", "migrate"),
+        ("web", "", "", "api", ""),
+        ("web", "api", "", "api", "api"),
+        ("worker", "api", "api", "", "api"),
+        ("worker", "", "api", "", ""),
+    ],
+)
+def test_a_service_waits_only_for_the_builds_that_it_needs(project_with, name, unbuilt, building, failed, awaited):
+    project = project_with(
+        "migrate: {build: .}, api: {build: ., depends_on: {migrate: {condition: service_completed_successfully}}},"
+        "web: {build: ., depends_on: [api]}, worker: {build: ., environment: {URL: 'http://api:80'}}"
+    )
+    assert awaited_build(project, name, unbuilt.split(), building.split(), failed.split()) == awaited
+
+
+def container(status="running", code=0, health="", restarts=0, ports=(), sockets=(), uptime_s=2):
+    state = {"Status": status, "ExitCode": code, "Health": health and {"Status": health}}
+    host = {"PortBindings": {f"{port}/tcp": [{"HostPort": ""}] for port in ports}}
+    return Container({"State": state, "RestartCount": restarts, "HostConfig": host}, sockets=sockets, uptime_s=uptime_s)
+
+
+@pytest.mark.parametrize(
+    ("settings", "state"),
+    [
+        ({}, "ready"),
+        ({"uptime_s": 0.1}, "starting"),
+        ({"restarts": 3}, "starting"),
+        ({"health": "starting"}, "starting"),
+        ({"health": "unhealthy"}, "failed"),
+        ({"ports": [80]}, "starting"),
+        ({"ports": [80, 9229], "sockets": [("::", 80)]}, "ready"),
+        ({"ports": [80], "sockets": [("127.0.0.1", 80)], "uptime_s": 60}, "failed"),
+        ({"status": "exited"}, "completed"),
+        ({"status": "exited", "ports": [80]}, "failed"),
+        ({"status": "exited", "code": 137}, "failed"),
+        ({"status": "restarting"}, "failed"),
+    ],
+)
+def test_a_container_is_ready_only_with_evidence(settings, state):
+    assert state_of(container(**settings)) == state
