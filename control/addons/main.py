@@ -45,7 +45,7 @@ async def serve(args: argparse.Namespace) -> None:
         env = Environment(client)
         report_unsupported_fields(env)
         controllers = [
-            ServiceLBController(env, args.load_balancer_cidr),
+            ServiceLBController(env, args.load_balancer_cidr, is_alone=True),
             IngressController(env),
             GatewayController(env),
             NodeIPAMController(env, args.cluster_cidr),

@@ -39,6 +39,7 @@ class MetricsApi:
         app = web.Application(middlewares=[_errors_as_status])
         app.router.add_get("/healthz", self._health)
         app.router.add_get(f"/apis/{VERSION}", _discovery)
+        app.router.add_get("/openapi/{version:v[23]}", _openapi)
         app.router.add_get(f"/apis/{VERSION}/{{plural:pods}}", self._list)
         for collection in ("{plural:nodes}", "namespaces/{namespace}/{plural:pods}"):
             app.router.add_get(f"/apis/{VERSION}/{collection}", self._list)
@@ -94,6 +95,11 @@ async def _discovery(request: web.Request) -> web.Response:
     common = {"singularName": "", "verbs": ["get", "list"]}
     resources = [{"name": kind.plural, "kind": kind.kind, "namespaced": kind.namespaced, **common} for kind in KINDS]
     return document({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": VERSION, "resources": resources})
+
+
+async def _openapi(request: web.Request) -> web.Response:
+    """An empty schema. Without one, the API server keeps logging errors."""
+    return document({"swagger": "2.0", "info": {"title": VERSION, "version": "v1beta1"}, "paths": {}})
 
 
 @web.middleware

@@ -24,7 +24,7 @@ from ctl.local.membership import controlplane, members
 from ctl.local.membership.join_bundle import CA_FILES
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError, NotWritable
-from ctl.local.state.layout import FRONT_PROXY_CA, Layout
+from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.owned_files import SCRATCH_PREFIX
@@ -124,8 +124,7 @@ def _force_new_cluster(cluster: LocalCluster) -> Settings:
 
 def _remove_keys(layout: Layout) -> None:
     """Remove the signing keys and users' certificates. The next start generates new keys and renews the rest."""
-    authorities = (*CA_FILES, f"{FRONT_PROXY_CA}.crt", f"{FRONT_PROXY_CA}.key")
-    for path in (*(layout.pki / name for name in authorities), layout.signing_key, *layout.pki.glob("user-*")):
+    for path in (*(layout.pki / name for name in CA_FILES), layout.signing_key, *layout.pki.glob("user-*")):
         path.unlink(missing_ok=True)
     sync_directory(layout.pki)
 

@@ -57,6 +57,7 @@ from ctl.local.state.pki import ensure_key, ensure_pki, protect
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import flags, write_settings
 from ctl.local.upstream import choice
+from ctl.local.upstream.feature_gates import gate_warnings
 from knarr.files import replace_file
 from knarr.linux.privileges import NO_CONTAINERS
 from knarr.tasks import expected_errors
@@ -163,7 +164,9 @@ def up(
 def _start_upstream(cluster: LocalCluster) -> bool:
     """Like ``bring_up``, for programs that may refuse the user's flags only after other components have started."""
     layout = cluster.layout
-    was_down = not any(find(component, layout) for component in components(cluster)) and not layout.run.exists()
+    for warning in gate_warnings(cluster.settings.feature_gates):
+        cli.echo(f"warning: {warning}", err=True)
+    was_down = not layout.run.exists()
     with choice.saved_on_success(layout):
         try:
             return bring_up(cluster, cli.echo)

@@ -22,6 +22,7 @@ FIRST = (
     "kubernetes",
     "large",
     "memory",
+    "upstream",
     "ctl",
     "store",
     "failover",

@@ -7,7 +7,7 @@ import time
 from contextlib import closing
 
 from bench import kube
-from bench.cluster import cluster
+from bench.cluster import Cluster, cluster
 from bench.processes import children_cpu_s, cpu_s_by_program, folder, naming, need, need_root, wait_until
 from bench.report import Row, Section, median
 from dnslib import DNSRecord
@@ -58,11 +58,16 @@ def _knarr() -> tuple[float, float, float]:
     before_s, start = children_cpu_s(), time.monotonic()
     with cluster() as running:
         up_s = time.monotonic() - start
-        running.ctl("image", "from-host", "busybox", "--tag", IMAGE)
-        running.ctl("apply", "-f", "-", text=MANIFEST)
-        dns = re.findall(r"--cluster-dns=([\d.]+)", " ".join(naming(running.state).values()))[0]
-        wait_until(lambda: _responds(dns), "the app")
+        deploy_app(running)
         return up_s, time.monotonic() - start, cpu_s_by_program(running.state).total() + children_cpu_s() - before_s
+
+
+def deploy_app(running: Cluster) -> None:
+    """Deploy the app, and wait until it responds by its name."""
+    running.ctl("image", "from-host", "busybox", "--tag", IMAGE)
+    running.ctl("apply", "-f", "-", text=MANIFEST)
+    dns = re.findall(r"--cluster-dns=([\d.]+)", " ".join(naming(running.state).values()))[0]
+    wait_until(lambda: _responds(dns), "the app")
 
 
 def _responds(dns: str) -> bool:

@@ -67,7 +67,8 @@ class ServiceLBController(Controller):
     name = "service"
     workers = 1
 
-    def __init__(self, env: Environment, cidr: str) -> None:
+    def __init__(self, env: Environment, cidr: str, is_alone: bool = False) -> None:
+        """``is_alone``: the cluster never has a second one, so addresses need no claims."""
         super().__init__(env)
         self.network = ipaddress.ip_network(cidr)
         self.services = env.informer(core.Service)
@@ -75,7 +76,7 @@ class ServiceLBController(Controller):
         self.services.add_handler(self._on_change)
         # Addresses that were assigned and that the watch may not show yet.
         self._assigned: dict[str, str] = {}
-        self._claims = AddressClaims(self.client)
+        self._claims = None if is_alone else AddressClaims(self.client)
 
     def _on_change(self, old: core.Service | None, new: core.Service | None) -> None:
         if new is None and old is not None:
@@ -97,7 +98,7 @@ class ServiceLBController(Controller):
             return
         taken = self._taken_addresses(key)
         plan = plan_address(service, taken, self.network)
-        while plan.address and not await self._claims.take(service, plan.address):
+        while plan.address and self._claims and not await self._claims.take(service, plan.address):
             taken.add(plan.address)
             plan = plan_address(service, taken, self.network)
         if plan.problem:
@@ -106,7 +107,7 @@ class ServiceLBController(Controller):
         if held != ([plan.address] if plan.address else []):
             await self._write(service, plan.address)
             for address in held:
-                if address != plan.address:
+                if address != plan.address and self._claims:
                     await self._claims.release(service, address)
 
     def _taken_addresses(self, key: str) -> set[str]:

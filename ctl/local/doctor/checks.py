@@ -53,6 +53,7 @@ CHECKS = (
     Check("python-dependencies", environment.dependencies),
     Check("python-names", environment.names),
     Check("cluster-components", cluster.components),
+    Check("cluster-kubernetes", cluster.kubernetes),
     Check("cluster-store", cluster.store),
     Check("cluster-runtime", cluster.runtime),
     Check("cluster-certificates", cluster.certificates),

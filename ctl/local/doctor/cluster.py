@@ -28,6 +28,16 @@ def components(facts: Facts) -> Iterator[Finding]:
         yield error(message, f"{facts.ctl} up; the reason is in {facts.logs / name}.log")
 
 
+def kubernetes(facts: Facts) -> Iterator[Finding]:
+    """Whether the programs of ``--kubernetes`` can still be started."""
+    if facts.kubernetes is None:
+        yield ok("this host runs none of Kubernetes' own programs")
+        return
+    is_usable, detail = facts.kubernetes
+    remedy = f"restore the programs, or {facts.ctl} down and {facts.ctl} up --kubernetes VERSION"
+    yield ok(f"the control plane is {detail}") if is_usable else error(detail, remedy)
+
+
 def store(facts: Facts) -> Iterator[Finding]:
     """Whether the store responds, if it is an external etcd cluster."""
     if facts.etcd is None:

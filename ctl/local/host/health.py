@@ -101,7 +101,9 @@ async def _http_ok(component: Component, layout: Layout, timeout_s: float) -> bo
                     context = layout.tls(component.health_client).client_context(["http/1.1"])
                     await writer.start_tls(context, server_hostname=host)
                 writer.write(f"GET {path} HTTP/1.1\r\nHost: {component.address}\r\nConnection: close\r\n\r\n".encode())
-                return b" 200 " in await reader.readline()
+                if b" 200 " not in await reader.readline():
+                    return False
+                return not component.health_text or component.health_text.encode() in await reader.read()
             finally:
                 writer.transport.abort()  # closing TLS would wait for the peer, and could outlive the event loop
     return False

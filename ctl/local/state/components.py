@@ -50,6 +50,8 @@ class Component:
     listens: Sequence[str] = field(default=())
     needs: Sequence[str] = field(default=())
     health_path: str = "/healthz"
+    health_text: str = ""
+    """What the response must contain."""
     health_client: str = "admin"
     """The certificate for ``Probe.HTTPS``."""
     no_proxy: Sequence[str] = field(default=())
@@ -115,7 +117,11 @@ def _upstream_control_plane(cluster: LocalCluster) -> list[Component]:
     return [
         server,
         replace(component("scheduler", upstream_flags.scheduler(cluster)), health_path="/readyz"),
-        component("controllers", upstream_flags.controller_manager(cluster)),
+        replace(  # it lists its controllers once all have started, and a wrong flag may stop it until then
+            component("controllers", upstream_flags.controller_manager(cluster)),
+            health_path="/healthz?verbose",
+            health_text="-controller ok",
+        ),
         replace(component("addons", addons), health_client=FRONT_PROXY),
     ]
 

@@ -1,7 +1,9 @@
 """Declares the flag of a ``Settings`` field and where its value is propagated, and parses the values of such flags."""
 
+import os
 import re
 from dataclasses import field
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -116,6 +118,8 @@ def program_flag(text: str) -> str:
     name, equals, value = text.lstrip("-").partition("=")
     if not re.fullmatch(r"[a-z][\w-]*", name):
         raise ValueError(f"{text!r} is not NAME=VALUE, such as v=4")
+    if value and name.endswith(("file", "config")) and os.path.lexists(value):  # components run in another directory
+        value = str(Path(value).absolute())
     # Without a value, a flag that needs one would consume the next flag.
     return f"--{name.replace('_', '-')}={value if equals else 'true'}"
 

@@ -93,6 +93,8 @@ def controller_manager(cluster: LocalCluster) -> list[str]:
         "cluster-signing-cert-file": layout.pki / "ca.crt",
         "cluster-signing-key-file": layout.pki / "ca.key",
         "node-monitor-grace-period": f"{settings.node_grace_s:g}s",
+        "kube-api-qps": 100,  # the default of 20 delays the start of the controllers by several seconds
+        "kube-api-burst": 200,
         "flex-volume-plugin-dir": layout.run / "flex-volumes",  # it would create one in /usr/libexec
     }
     return _command(cluster, "kube-controller-manager", fixed, defaults, settings.controller_manager_args)
@@ -122,6 +124,7 @@ def _client(cluster: LocalCluster, component: str) -> Flags:
         "authentication-kubeconfig": kubeconfig,
         "authentication-skip-lookup": "true",  # the flags name the CA, and the ConfigMap with it may not exist yet
         "authorization-kubeconfig": kubeconfig,
+        "authorization-always-allow-paths": "",
         "leader-elect": "false",  # there is only one, which would wait for its predecessor's lease after a restart
     }
 

@@ -10,6 +10,7 @@
 """
 
 import os
+import re
 import shlex
 import subprocess
 from collections.abc import Iterator, Mapping
@@ -51,7 +52,7 @@ def choose(layout: Layout, requested: Mapping[str, Any]) -> dict[str, Any]:
     served_by = _served_by(layout, stored)
     _check_switch(layout, served_by, stored.kubernetes_dir if value is None else value)
     if value is None and not stored.kubernetes_dir:
-        for name in filter(changes.get, changes):
+        if name := next(filter(changes.get, changes), ""):
             raise LocalClusterError(
                 f"{_flag(name)} needs Kubernetes' own control plane: add --kubernetes VERSION, such as 1.34"
             )
@@ -189,5 +190,7 @@ def _check_flags(cluster: LocalCluster) -> None:
 
 def _cause(output: str) -> str:
     """The error in a program's output, without its usage. Pure."""
+    if logged := re.search(r'"command failed" err="(.*)"', output):
+        return logged[1].replace('\\"', '"')
     lines = output.strip().splitlines()
     return " ".join([line.removeprefix("Error: ") for line in lines if line.startswith("Error: ")] or lines[-1:])

@@ -23,7 +23,6 @@ ADDONS = (
     # Load balancers, Ingresses and Gateways.
     rule("create patch delete", "", "services"),
     rule("update", "", "services/status"),
-    rule("get create delete", "networking.k8s.io", "ipaddresses"),
     rule(READ, "networking.k8s.io", "ingressclasses ingresses networkpolicies"),
     rule("update", "networking.k8s.io", "ingresses/status"),
     rule(READ, "apiextensions.k8s.io", "customresourcedefinitions"),

@@ -24,6 +24,8 @@ from protos.k8s.networking_v1_pb2 import Ingress, IPAddress, ServiceCIDR
 
 DISCARDED = (b"/registry/events/", b"/registry/masterleases/")
 ADDRESSES = by_name("ipaddresses").registry_prefix.encode()
+ALLOCATIONS = (b"/registry/ranges/", ADDRESSES, b"/registry/servicecidrs/kubernetes")
+"""Kubernetes' API server rebuilds these at its start, from its flags and the Services. Their formats vary."""
 NODE_PORTS = range(30000, 32768)
 
 
@@ -56,11 +58,15 @@ class Adaptation:
             "ingresses": _ingress,
             "leases": _lease,
         }
+        self._discarded: tuple[bytes, ...] = DISCARDED
+        if new.control_plane.is_upstream:
+            self._discarded += ALLOCATIONS
+            del edits["servicecidrs"]
         self._edits = {by_name(name).registry_prefix.encode(): edit for name, edit in edits.items()}
 
     def __call__(self, key: bytes, value: bytes) -> tuple[bytes, bytes] | None:
         """See ``raftstore.snapshot.Edit``. Raises DecodeError."""
-        if key.startswith(DISCARDED):
+        if key.startswith(self._discarded):
             return None
         if key.startswith(ADDRESSES):
             address: IPAddress = from_envelope(value)

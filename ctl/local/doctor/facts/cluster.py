@@ -6,10 +6,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
+from ctl.lib.errors import CtlError
 from ctl.local.doctor.facts.installation import Program
 from ctl.local.state.addresses import is_local
 from ctl.local.state.components import Component, components
 from ctl.local.state.layout import ETCD
+from ctl.local.upstream.binaries import check_directory
 
 
 class Certificate(NamedTuple):
@@ -50,6 +52,20 @@ class Cluster(Program):
         from ctl.local.host.external_runtime import health
 
         return health(self.settings.runtime)
+
+    @cached_property
+    def kubernetes(self) -> tuple[bool, str] | None:
+        """The same for the programs of ``--kubernetes``."""
+        if not self.layout.settings.exists() or not self.settings.kubernetes_dir:
+            return None
+        try:
+            directory, version = check_directory(Path(self.settings.kubernetes_dir))
+        except CtlError as err:
+            return False, str(err)
+        name = self.settings.control_plane.name
+        if str(version) != self.settings.kubernetes_version:
+            return False, f"the cluster was started with {name}, but {directory} now has {version}"
+        return True, f"{name} ({directory})"
 
     async def _states(self, to_check: list[Component]) -> dict[str, str]:
         from ctl.local.host import processes

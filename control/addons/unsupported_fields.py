@@ -1,0 +1,34 @@
+"""Records an event for settings that Kubernetes' API server accepts, but that knarr's nodes do not implement."""
+
+from control.api.meta import ApiObject
+from control.api.support.check import find_unsupported
+from control.apiserver.background.unsupported_events import MESSAGE_MAX, REASON
+from control.controllers.controller import Environment
+from protos.k8s.core_v1_pb2 import PersistentVolume, PersistentVolumeClaim, Pod, Service
+from protos.k8s.networking_v1_pb2 import Ingress
+from protos.k8s.storage_v1_pb2 import StorageClass
+
+IN_CONTROL_PLANE = (
+    "core.PodSpec.schedulingGroup",
+    "core.PersistentVolumeSpec.persistentVolumeReclaimPolicy",
+    "volume.beta.kubernetes.io/storage-class",
+)
+"""The fields and annotations of these kinds that only knarr's own control plane lacks."""
+
+
+def report_unsupported_fields(env: Environment) -> None:
+    """Add the handlers that record the events while ``env`` runs."""
+
+    def changed(old: ApiObject | None, new: ApiObject | None) -> None:
+        if new is not None and (message := _describe(new)) and (old is None or _describe(old) != message):
+            env.recorder.warning(new, REASON, message)
+
+    for kind in (Pod, Service, Ingress, PersistentVolume, PersistentVolumeClaim, StorageClass):
+        env.informer(kind).add_handler(changed)
+
+
+def _describe(obj: ApiObject) -> str:
+    findings = (
+        item for item in find_unsupported(obj) if (item.gap.annotation or item.gap.fields) not in IN_CONTROL_PLANE
+    )
+    return "; ".join(map(str, findings))[:MESSAGE_MAX]
