@@ -135,6 +135,12 @@ class Client(Objects, Subresources, Insight):
         other._check = check
         return other
 
+    def with_timeout(self, timeout_s: float) -> Self:
+        """A copy of the client with another timeout for each unary call."""
+        other = copy.copy(self)
+        other._timeout_s = timeout_s
+        return other
+
     # -- the server ----------------------------------------------------------------------------------------------
 
     async def resources(self) -> list[pb.Resource]:
@@ -162,7 +168,11 @@ class Client(Objects, Subresources, Insight):
 
         Returns the decoded JSON. Raises NotFound if there is no such server, or the error that the server returns.
         """
-        return json.loads((await self._call(self._stub.ReadElsewhere, pb.ReadElsewhereRequest(path=path))).body)
+        return json.loads(await self.read_bytes(path))
+
+    async def read_bytes(self, path: str) -> bytes:
+        """Like ``read_elsewhere``, but return the body as it is."""
+        return bytes((await self._call(self._stub.ReadElsewhere, pb.ReadElsewhereRequest(path=path))).body)
 
     async def version(self) -> pb.VersionResponse:
         """The server's version."""

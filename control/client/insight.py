@@ -10,10 +10,15 @@ if TYPE_CHECKING:
 
     from protos.knarr import insight_pb2 as pb
 
-UNSUPPORTED_MESSAGE = (
-    "this cluster's API server does not support that: only knarr's own provides explanations and history, "
-    "to users with a client certificate"
-)
+SUBJECTS = {"Why": "this explanation", "Tree": "this tree", "Trace": "a trace"}
+
+
+def unsupported(rpc: str) -> NotImplementedYet:
+    """The error for a call over HTTP."""
+    subject = SUBJECTS.get(rpc, "the history of objects")
+    return NotImplementedYet(
+        f"{subject} needs knarr's API server ('ctl up' without --kubernetes) and a user with a client certificate"
+    )
 
 
 class Insight(Calls):
@@ -22,7 +27,7 @@ class Insight(Calls):
     async def _query(self, name: str, request: "Message") -> Any:
         method = getattr(self._stub, name, None)
         if method is None:
-            raise NotImplementedYet(UNSUPPORTED_MESSAGE)
+            raise unsupported(name)
         return await self._call(method, request)
 
     async def moment(self, request: "pb.MomentRequest") -> "pb.Moment":

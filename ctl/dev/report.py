@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from control.api import meta
 from control.client import Client, errors
 from ctl.client.context import Context
+from ctl.client.objects.explanations import explain_object
 from ctl.client.urls.lookup import object_urls
 from ctl.client.urls.published import LOCAL_SUFFIX
 from ctl.dev.objects import WEBHOOK_KINDS
@@ -177,7 +178,9 @@ class Reporter:
             key, api_version = Key("Pod", key.namespace, min(pod.metadata.name for pod in failed or unready)), "v1"
         reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
         with suppress(errors.NotFound):
-            self._report_problem(state, key, run_blocking(self._client.why(pb.WhyRequest(object=reference))))
+            self._report_problem(
+                state, key, run_blocking(explain_object(self._client, pb.WhyRequest(object=reference)))
+            )
 
     def _report_problem(self, state: _State, key: Key, response: pb.WhyResponse) -> None:
         identity = re.sub(r"\d+\w*", "", response.summary.replace(key.name, ""))  # without counts and ages

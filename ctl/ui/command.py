@@ -13,6 +13,7 @@ from ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
 from ctl.local.state.layout import Layout
 from knarr.engine_access import key_file, proof_of
 from knarr.process import boot_id
+from protos.knarr.cluster_pb2 import OpenPageResponse
 
 
 @cluster_command()
@@ -28,6 +29,7 @@ async def ui(
 
     You are signed in as yourself, and the web UI has your permissions. It shows all namespaces unless -n names one.
     If you may open the Docker engine's socket, it also shows containers and Compose projects.
+    Kubernetes' own API server has no web UI, so there this command serves it until Ctrl-C.
     """
     namespace = "" if all_namespaces else context.namespace or ""
     layout = Layout(state_dir) if (state_dir := local_state_dir(context)) else None
@@ -36,12 +38,35 @@ async def ui(
 
         return run_in_loop(context, lambda client: show(client, namespace, lambda: _published_addresses(layout)))
     opens = not no_browser and has_desktop(os.environ, os.geteuid())
+    if client.is_http:
+        return run_in_loop(context, lambda _: _serve(context, layout, namespace, opens))
     response = await client.open_page(os.geteuid() if opens else None)
     is_local, endpoint = response.boot_id == boot_id(), urlsplit(response.address).netloc
     if opens and not is_local:
         response = await client.open_page()  # our UID belongs to another user there
     if is_local and context.layout.rootless.exists() and is_forwarded(context.layout.logs, endpoint) and opens:
         response = await client.open_page(0)  # in a rootless cluster, its user has this UID
+    return _show_link(context, response, layout, namespace, opens)
+
+
+async def _serve(context: Context, layout: Layout | None, namespace: str, opens: bool) -> None:
+    import asyncio
+
+    from ctl.ui.relay import serving
+
+    async with serving(context, layout) as invite:
+        address, secret = await invite(os.geteuid() if opens else None)
+        response = OpenPageResponse(address=address, secret=secret, boot_id=boot_id(), machine=os.uname().nodename)
+        await asyncio.to_thread(_show_link, context, response, layout, namespace, opens)  # a browser may block
+        print("This command serves the web UI until you press Ctrl-C.", flush=True)
+        await asyncio.Event().wait()
+
+
+def _show_link(
+    context: Context, response: OpenPageResponse, layout: Layout | None, namespace: str, opens: bool
+) -> None:
+    """Print the link that signs a browser in. With ``opens``, also open it."""
+    is_local = response.boot_id == boot_id()
     is_own_session = is_local and not context.target().act_as.name  # a link for --as may be meant for someone else
     proof = engine_proof(layout, response.secret) if layout and is_own_session else ""
     options = urlencode({name: value for name, value in {"engine": proof, "namespace": namespace}.items() if value})
@@ -58,7 +83,6 @@ async def ui(
         cli.echo("Open the link within a minute; it works only once.")
     if is_local and "SSH_CONNECTION" in os.environ:
         cli.echo(f"From another host, first run there: ssh -L {port}:127.0.0.1:{port} {response.machine}")
-    return None
 
 
 def engine_proof(layout: Layout, secret: str) -> str:

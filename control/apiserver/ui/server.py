@@ -88,12 +88,12 @@ class WebUI:
         self,
         listen: str,
         gateway: Callable[[Authenticate], HttpApi],
-        store: Client,
+        store: Client | None,
         server: str,
         host: Host | None = None,
     ) -> None:
         """``listen`` is ``host:port``; port 0 picks a free one. ``gateway`` creates the HTTP API for signed-in users.
-        ``store`` keeps the port and the sessions, under the name of this API ``server``."""
+        ``store`` keeps the port and the sessions, under the name of this API ``server``; None keeps nothing."""
         self._store, self._key = store, STORED + server.encode()
         address, _, port = listen.rpartition(":")
         self._address, self._port = address, int(port)
@@ -114,6 +114,7 @@ class WebUI:
 
     async def resume(self) -> None:
         """Serve on the previous port if sessions of an earlier process are open, so that their browsers reconnect."""
+        assert self._store is not None
         try:
             async with asyncio.timeout(STORE_S):
                 stored = (await self._store.range(self._key)).kvs
@@ -126,6 +127,8 @@ class WebUI:
             log.warning("cannot restore the web UI's sessions", extra={"cause": str(err)})
 
     async def _save(self, port: int) -> None:
+        if self._store is None:
+            return
         try:
             async with self._starting, asyncio.timeout(STORE_S):
                 await self._store.put(self._key, f"{port} {self._sessions.dump()}".encode())

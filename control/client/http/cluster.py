@@ -320,7 +320,7 @@ class HttpCluster:
         self, request: pb.OpenPageRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.OpenPageResponse:
         """Only knarr's own API server has a web UI. Raises NotImplementedYet."""
-        raise errors.NotImplementedYet("this cluster has no web UI: only clusters created by 'ctl up' have one")
+        raise errors.NotImplementedYet("this API server has no web UI: 'ctl ui' serves one for it")
 
     async def _request(self, call: Call, timeout_s: float | None, repeats: int = RETRIES_MAX) -> Reply:
         """Send a request and return the response. Retries up to ``repeats`` times if the server sends Retry-After."""

@@ -3,7 +3,6 @@
 Only this module maps exceptions to gRPC status codes.
 """
 
-import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
@@ -12,12 +11,13 @@ from pathlib import Path
 from typing import Any
 
 import grpc
+from google.protobuf.message import Message
 
 from control.api.kind import MessageT
 from control.api.security.nodecertificates import GROUP as NODES
 from control.kubelet.api import targets
 from control.kubelet.api.stats import Stats
-from control.kubelet.api.targets import TargetNotFound, TargetNotReady, worker_of
+from control.kubelet.api.targets import NotVisible, TargetNotFound, TargetNotReady, worker_of
 from control.kubelet.cri.peer_images import NotShared, export_image
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.kubelet import Kubelet
@@ -28,7 +28,6 @@ from control.relay import StreamFailed, deliver, remote_command
 from control.spdystreams import forward_to_runtime
 from knarr.rpc.http2.call import keeps_requests
 from protos.cri import runtime_pb2 as cri
-from protos.k8s.core_v1_pb2 import Pod
 from protos.knarr import node_pb2, node_pb2_grpc
 from protos.knarr import stream_pb2 as pb
 
@@ -42,6 +41,7 @@ STATUS_CODES: dict[type[Exception], grpc.StatusCode] = {
     NotShared: grpc.StatusCode.NOT_FOUND,
     TargetNotFound: grpc.StatusCode.NOT_FOUND,
     TargetNotReady: grpc.StatusCode.FAILED_PRECONDITION,
+    NotVisible: grpc.StatusCode.UNIMPLEMENTED,
     FileNotFoundError: grpc.StatusCode.NOT_FOUND,
     RuntimeCallError: grpc.StatusCode.INTERNAL,
     StreamFailed: grpc.StatusCode.INTERNAL,
@@ -147,60 +147,30 @@ class NodeService(node_pb2_grpc.NodeServicer):
         await self._authorize(context)
         return node_pb2.SpansResponse(spans=self.runtime.spans.of(request.uid))
 
-    async def Sockets(self, request: pb.ContainerRef, context: grpc.aio.ServicerContext) -> node_pb2.SocketsResponse:
+    async def Sockets(self, request: pb.ContainerRef, context: grpc.aio.ServicerContext) -> Any:
         """The sockets that listen in a container's network."""
-        from control.kubelet.api import traffic
+        return await self._diagnose("Sockets", request, context)
 
-        await self._authorize(context)
-        try:
-            container = targets.running(worker_of(self.kubelet, request.namespace, request.pod), request.container)
-            pid = await traffic.process_of(self.runtime, container.id)
-            return node_pb2.SocketsResponse(sockets=await asyncio.to_thread(traffic.sockets, pid))
-        except OSError as err:  # the runtime reports no pid, or one from another namespace
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the container's process is not visible: {err}")
-            raise
-        except MAPPED_ERRORS as err:
-            await _abort(context, err)
-            raise
-
-    async def Probe(self, request: node_pb2.ProbeRequest, context: grpc.aio.ServicerContext) -> node_pb2.ProbeResponse:
+    async def Probe(self, request: node_pb2.ProbeRequest, context: grpc.aio.ServicerContext) -> Any:
         """Connect to a pod or a Service."""
-        from control.kubelet.api import connectivity
+        return await self._diagnose("Probe", request, context)
 
-        await self._authorize(context)
-        try:
-            address = request.cluster_ip or targets.address(worker_of(self.kubelet, request.namespace, request.pod))
-            return await connectivity.probe(address, request)
-        except MAPPED_ERRORS as err:
-            await _abort(context, err)
-            raise
-
-    async def Inspect(
-        self, request: node_pb2.InspectRequest, context: grpc.aio.ServicerContext
-    ) -> node_pb2.InspectResponse:
+    async def Inspect(self, request: node_pb2.InspectRequest, context: grpc.aio.ServicerContext) -> Any:
         """What the newest instance of a container was created from."""
-        from control.kubelet.api import inspection
+        return await self._diagnose("Inspect", request, context)
+
+    async def Callers(self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext) -> Any:
+        """The clients that have recently connected to the given addresses."""
+        return await self._diagnose("Callers", request, context)
+
+    async def _diagnose(self, rpc: str, request: Message, context: grpc.aio.ServicerContext) -> Message:
+        from control.kubelet.api import diagnostics
 
         await self._authorize(context)
         try:
-            worker = worker_of(self.kubelet, request.target.namespace, request.target.pod)
-            container = targets.instance(worker, request.target.container, previous=False)
-            return await inspection.inspect(self.runtime, worker.subject.pod or Pod(), container, request.with_files)
+            return await diagnostics.call(self.kubelet, rpc, request)
         except MAPPED_ERRORS as err:
             await _abort(context, err)
-            raise
-
-    async def Callers(
-        self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext
-    ) -> node_pb2.CallersResponse:
-        """The clients that have recently connected to the given addresses."""
-        from control.kubelet.api import traffic
-
-        await self._authorize(context)
-        try:
-            return node_pb2.CallersResponse(callers=await asyncio.to_thread(traffic.callers, request))
-        except OSError as err:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the kernel does not list its connections: {err}")
             raise
 
     async def Image(

@@ -19,7 +19,7 @@ from control.api.serialization.encode import to_json
 from control.kubelet.api import logfiles, metrics, targets
 from control.kubelet.api.access import Access
 from control.kubelet.api.summary import SummaryProvider
-from control.kubelet.api.targets import TargetNotFound, TargetNotReady
+from control.kubelet.api.targets import NotVisible, TargetNotFound, TargetNotReady
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.probing.http import fetch_page
@@ -38,6 +38,7 @@ CODES: dict[type[Exception], int] = {
     TargetNotReady: 400,
     ValueError: 400,
     PermissionError: 403,
+    NotVisible: 501,
     Unreachable: 502,
     RuntimeCallError: 500,
     OSError: 500,
@@ -66,6 +67,7 @@ class NodeApi:
             "containerLogs": (("GET",), self._container_logs),
             "exec": (("GET", "POST"), self._exec),
             "healthz": (("GET",), self._healthz),
+            "knarr": (("GET",), self._diagnose),
             "logs": (("GET",), self._logs),
             "metrics": (("GET",), self._metrics),
             "pods": (("GET",), self._pods),
@@ -155,6 +157,16 @@ class NodeApi:
         if response.exit_code:
             return web.Response(status=500, body=output or f"exit code {response.exit_code}\n".encode())
         return web.Response(body=output, content_type="text/plain")
+
+    async def _diagnose(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
+        from control.kubelet.api import diagnostics
+
+        (rpc,) = _names(rest, 1)
+        message = diagnostics.parse_request(rpc, request.query.get("request", ""))
+        try:
+            return web.Response(body=(await diagnostics.call(self._kubelet, rpc, message)).SerializeToString())
+        except TargetNotFound as err:  # status 404 means a kubelet without this path
+            raise TargetNotReady(str(err)) from err
 
     def _worker(self, namespace: str, pod: str, container: str = "") -> PodWorker:
         """The pod, which must have ``container`` if one is named. Raises TargetNotFound."""

@@ -21,6 +21,10 @@ class TargetNotReady(Exception):
     """The container or pod is not in a state that allows the call."""
 
 
+class NotVisible(Exception):
+    """The runtime or the kernel does not reveal what the call asks for."""
+
+
 def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
     """The worker of a pod. Raises TargetNotFound."""
     worker = kubelet.find(namespace, name)

@@ -1,33 +1,41 @@
 """Client-side ``why`` and ``tree``, for Kubernetes clusters whose API server does not provide them.
 
 The functions of ``control.insight`` do the work, with the objects that the user may list. They cannot determine why an
-object was deleted, the state in which the scheduler chose a node, or the sockets and callers of pods.
+object was deleted, or the state in which the scheduler chose a node. Sockets, probes and callers need knarr's kubelet,
+and the permission to get ``nodes/proxy``.
 """
 
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import cache, partial
 from typing import Any
+
+from google.protobuf.message import Message
 
 from control.api.gateway.names import GROUP as GATEWAY_API
 from control.api.gateway.names import is_gateway_service
 from control.api.kind import Kind
 from control.api.kinds import KNOWN, by_kind
 from control.client import Client, errors
-from control.insight.cluster_view import ClusterView, log_lines, log_request
+from control.insight.cluster_view import ClusterView, NodeQuery, log_lines, log_request
 from control.insight.gatewayapi import gateway_kind
+from control.insight.node_queries import ROUNDS, run_query, timeout_of
 from control.insight.overview import overview
 from control.insight.tree import tree as grow
 from control.insight.why import why as explain
 from ctl.client.objects.discovery import discover_gateway_api
 from knarr.rpc.blocking_client import run_blocking
+from protos.k8s.authorization_v1_pb2 import SubjectAccessReview
+from protos.k8s.core_v1_pb2 import Node
 from protos.knarr import insight_pb2 as pb
+from protos.knarr import node_pb2
 
 PAGE = 500
 CONCURRENCY = 8
 """How many kinds are listed at the same time."""
-LOGS_MAX = 50
+QUERIES_MAX = 200
 WITHOUT_OWNER = ("Event", "Lease", "Endpoints")
 ROUTING_KINDS = ("Service", "Ingress")
 """The kinds whose tree shows the path of a request instead of owned objects."""
@@ -54,25 +62,70 @@ def _may_be_owned(kind: Kind, namespace: str) -> bool:
     return kind.native not in WITHOUT_OWNER and (kind.namespaced or not namespace)
 
 
-async def why(client: Client, ref: pb.ObjectRef) -> pb.WhyResponse:
+async def why(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
     """Explain an object's state; without a name, list all problems. ``client`` blocks. Raises ApiError."""
-    cluster = ClusterView(lambda kind, namespace: _read(client, kind, namespace), time.time())
+    ref, read, allows = request.object, cache(partial(_read, client)), cache(partial(_allows, client))
     kind = by_kind(ref.api_version, ref.kind) if ref.kind else None
     obj = await client.get(kind.message, ref.name, ref.namespace) if kind and ref.name else None
     if kind is None or kind.group == GATEWAY_API:
         await discover_gateway_api(client)
 
-    def build_response() -> pb.WhyResponse:
+    results: dict[NodeQuery, Any] = {}
+    for rounds_left in reversed(range(ROUNDS + 1)):
+        cluster = ClusterView(read, time.time(), allows=allows)  # a new one: the old one has cached what it lacked
+        cluster.is_passive, cluster.responses = request.passive, results
         if obj is None:
-            return overview(cluster, ref.namespace, kind.resource if kind else "")
-        return explain(obj, cluster, None, [stored.resource for stored in KNOWN.stored() if stored.namespaced])
+            response = overview(cluster, ref.namespace, kind.resource if kind else "")
+        else:
+            response = explain(obj, cluster, None, [stored.resource for stored in KNOWN.stored() if stored.namespaced])
+        questions = [*cluster.questions][: QUERIES_MAX - len(results)]
+        if not (questions and rounds_left):
+            break
+        with ThreadPoolExecutor(CONCURRENCY) as pool:
+            responses = pool.map(run_blocking, [_query(client, cluster, question) for question in questions])
+            results.update(zip(questions, responses, strict=True))
+    return response
 
-    build_response()
-    for question in [query for query in cluster.questions if query.topic.endswith("log")][:LOGS_MAX]:
-        with suppress(errors.ApiError):
-            chunks = [chunk.data async for chunk in client.log(log_request(question))]
-            cluster.responses[question] = log_lines(b"".join(chunks))
-    return build_response()
+
+def _allows(client: Client, account: str, verb: str, group: str, resource: str, namespace: str) -> bool:
+    """See ``cluster_view.Allows``."""
+    groups = ["system:authenticated", "system:serviceaccounts", f"system:serviceaccounts:{account.split(':')[2]}"]
+    attributes = {"verb": verb, "group": group, "resource": resource, "namespace": namespace}
+    review = SubjectAccessReview(spec={"user": account, "groups": groups, "resourceAttributes": attributes})
+    with suppress(errors.Forbidden):
+        return run_blocking(client.create(review)).status.allowed
+    return False
+
+
+async def _query(client: Client, cluster: ClusterView, question: NodeQuery) -> object:
+    """The result of a query to a node; None if it is not known."""
+    with suppress(errors.ApiError):
+        if question.topic.endswith("log"):
+            return log_lines(b"".join([chunk.data async for chunk in client.log(log_request(question))]))
+        # A user of the node proxy may also run commands in the containers.
+        return await run_query(question, cluster, _NodeProxy(client.with_timeout(timeout_of(question))), True)
+    return None
+
+
+class _NodeProxy:
+    """The ``Kubelets`` behind the API server's node proxy (``control.kubelet.api.diagnostics``)."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def call(self, node: Node, rpc: str, request: Message) -> Any:
+        path = f"/api/v1/nodes/{node.metadata.name}/proxy/knarr/{rpc}?request={request.SerializeToString().hex()}"
+        try:
+            return getattr(node_pb2, f"{rpc}Response").FromString(await self._client.read_bytes(path))
+        except errors.NotFound as err:
+            raise errors.Unavailable("the node runs an older version of knarr") from err
+
+    async def call_each(self, nodes: Sequence[Node], rpc: str, request: Message) -> list[Any]:
+        responses = []
+        for node in nodes:
+            with suppress(errors.ApiError):
+                responses.append(await self.call(node, rpc, request))
+        return responses
 
 
 async def tree(client: Client, ref: pb.ObjectRef) -> pb.TreeResponse:

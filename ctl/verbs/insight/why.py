@@ -14,6 +14,7 @@ from ctl.client.command import all_namespaces
 from ctl.client.config import NoCluster
 from ctl.client.context import Context
 from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
+from ctl.client.objects.explanations import explain_object
 from ctl.client.objects.resources import full_name, parse_requests
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
@@ -103,12 +104,7 @@ async def _explain(
             raise CtlError("--all-namespaces is for lists: specify the object's namespace with -n")
         if all_namespaces:
             ref.namespace = ""
-        if client.is_http and not verb:
-            from ctl.client.objects import client_insight
-
-            response = await client_insight.why(client, ref)
-        else:
-            response = await client.why(pb.WhyRequest(object=ref, verb=verb, subresource=subresource))
+        response = await explain_object(client, pb.WhyRequest(object=ref, verb=verb, subresource=subresource))
         return response, await url_line(context, client, ref) if with_url and not verb else []
 
 

@@ -1,0 +1,100 @@
+"""Turns the queries of an explanation into calls to kubelets. ``Kubelets`` does the I/O."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Protocol
+
+from google.protobuf.message import Message
+
+from control.api import errors, meta
+from control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
+from control.insight.cluster_view import ABSENT, ClusterView, NodeQuery
+from protos.k8s.core_v1_pb2 import Node, Service
+from protos.knarr import node_pb2, stream_pb2
+
+QUERY_TIMEOUT_S = 3.0
+"""Timeout for one round of queries, in seconds."""
+PROBE_TIMEOUT_S = 7.0
+"""The same for probes, which wait for the application."""
+ROUNDS = 4
+"""A result may lead to another query."""
+QUERIES_MAX = 800
+HOSTS_MAX = 50
+
+
+class Kubelets(Protocol):
+    """Calls the unary RPCs of node.proto."""
+
+    async def call(self, node: Node, rpc: str, request: Message) -> Any:
+        """The response of one node. Raises ApiError."""
+
+    async def call_each(self, nodes: Sequence[Node], rpc: str, request: Message) -> list[Any]:
+        """The responses of those nodes that respond in time."""
+
+
+def timeout_of(question: NodeQuery) -> float:
+    """How many seconds a query may take."""
+    return PROBE_TIMEOUT_S if question.port else QUERY_TIMEOUT_S
+
+
+def node_of(question: NodeQuery, cluster: ClusterView) -> Node | None:
+    """The node of the pod that a query is about, if it is ready."""
+    pod = cluster.peek("pods", f"{question.namespace}/{question.name}")
+    node: Node | None = cluster.peek("nodes", pod.spec.nodeName) if pod is not None else None
+    return node if node is not None and meta.condition_is(node.status.conditions, "Ready") else None
+
+
+async def run_query(question: NodeQuery, cluster: ClusterView, kubelets: Kubelets, with_files: bool) -> object:
+    """The result of any query but one for a log; None if it is not known. Raises ApiError.
+
+    ``with_files``: whether the user may know a container's files.
+    """
+    if question.topic in ("callers", "listener"):
+        service = cluster.peek("services", f"{question.namespace}/{question.name}")
+        nodes = [*filter(_can_be_queried, cluster.visible("nodes") or ())]
+        if service is None:
+            return None
+        if question.topic == "callers":
+            return await _callers(service, nodes, kubelets)
+        return await _probe_listener(question, service, nodes, kubelets)
+    node = node_of(question, cluster)
+    if node is None or not _can_be_queried(node):
+        return None
+    if question.topic == "probe":
+        request = node_pb2.ProbeRequest(namespace=question.namespace, pod=question.name, port=question.port)
+        request.protocol, request.host, request.path = question.protocol, question.host, question.path
+        return await kubelets.call(node, "Probe", request)
+    target = stream_pb2.ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
+    if question.topic == "container":
+        return await kubelets.call(node, "Inspect", node_pb2.InspectRequest(target=target, with_files=with_files))
+    try:
+        return (await kubelets.call(node, "Sockets", target)).sockets
+    except (errors.NotFound, errors.BadRequest):
+        return ABSENT
+
+
+async def _probe_listener(question: NodeQuery, service: Service, nodes: Sequence[Node], kubelets: Kubelets) -> object:
+    if service.spec.clusterIP in ("", "None"):
+        return None
+    request = node_pb2.ProbeRequest(cluster_ip=service.spec.clusterIP, port=question.port)
+    for node in nodes:
+        if question.node in ("", node.metadata.name):
+            with suppress(errors.Unavailable):
+                return await kubelets.call(node, "Probe", request)
+    return None
+
+
+async def _callers(service: Service, nodes: Sequence[Node], kubelets: Kubelets) -> list[node_pb2.Caller] | None:
+    """The callers that each host has seen. A connection to a service is tracked on the host where it arrives."""
+    balancer_ips = [entry.ip for entry in service.status.loadBalancer.ingress]
+    addresses = [
+        address for address in (*service.spec.clusterIPs, *service.spec.externalIPs, *balancer_ips) if "." in address
+    ]
+    hosts = [*{host_address(node): node for node in nodes}.values()][:HOSTS_MAX]
+    responses = await kubelets.call_each(hosts, "Callers", node_pb2.CallersRequest(addresses=addresses))
+    return [caller for response in responses for caller in response.callers] if responses else None
+
+
+def _can_be_queried(node: Node) -> bool:
+    is_ready = meta.condition_is(node.status.conditions, "Ready")
+    return is_ready and runs_knarr_kubelet(node) and HOLLOW not in node.metadata.labels

@@ -1,0 +1,140 @@
+"""Serves the web UI from ``ctl ui`` itself, for a cluster whose API server has none.
+
+The listener and its sessions are those of knarr's API server. The requests of a signed-in browser are passed on with
+the user's credentials, and explanations are computed here.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
+
+import aiohttp
+from aiohttp import web
+from aiohttp.typedefs import Handler, Middleware
+from google.protobuf.json_format import MessageToDict
+from google.protobuf.message import Message
+
+from control.api import errors
+from control.api.kinds import KNOWN, UnknownKind
+from control.api.serialization.encode import to_json
+from control.api.status import to_status
+from control.apiserver.identity import User
+from control.apiserver.ui.host import Host
+from control.apiserver.ui.server import Authenticate, WebUI
+from control.client import Client
+from control.client.http.async_transport import AsyncTransport
+from control.client.http.messages import JSON, Call
+from control.client.insight import unsupported
+from control.tunnel import wants_upgrade
+from ctl.client.context import Context
+from ctl.client.objects import client_insight
+from ctl.local.state.components import PORT_REPORT
+from ctl.local.state.layout import Layout
+from knarr.rpc.blocking_client import run_blocking
+from knarr.streams import bearer
+from knarr.tasks import cancel_and_wait
+from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
+from protos.knarr import insight_pb2 as pb
+
+BODY_BYTES_MAX = 3 << 20
+"""The limit of Kubernetes' API server."""
+
+Socket = web.WebSocketResponse | aiohttp.ClientWebSocketResponse
+Invite = Callable[[int | None], Awaitable[tuple[str, str]]]
+
+
+@asynccontextmanager
+async def serving(context: Context, layout: Layout | None) -> AsyncIterator[Invite]:
+    """Serve during the block. Yields ``WebUI.invite`` for the user. ``layout`` is that of a cluster on this host."""
+    target, host = context.target(), Host()
+    assert target.login is not None
+    if layout is not None:
+        host = Host(layout.engine_socket, layout.logs / PORT_REPORT if layout.rootless.exists() else None)
+    async with context.client(blocking=True) as client, aclosing(AsyncTransport(target.login)) as transport:
+        user = User((await client.create(SelfSubjectReview())).status.userInfo.username, ())
+        headers = target.act_as.headers()
+        ui = WebUI("127.0.0.1:0", lambda check: Relay(check, transport, client, headers), None, "", host)
+        async with aclosing(ui):
+            yield lambda owner: ui.invite(user, owner)
+
+
+class Relay:
+    """The ``HttpApi`` of the web UI. ``client`` blocks. ``headers`` are those for impersonation."""
+
+    def __init__(
+        self, check: Authenticate, transport: AsyncTransport, client: Client, headers: tuple[tuple[str, str], ...]
+    ) -> None:
+        self._authenticate, self._transport, self._client, self._headers = check, transport, client, headers
+
+    def application(self, before: Middleware | None = None) -> web.Application:
+        """See ``HttpApi``."""
+        app = web.Application(middlewares=[_report_errors, *filter(None, [before])], client_max_size=BODY_BYTES_MAX)
+        app.router.add_route("*", "/{path:.*}", self._handle)
+        return app
+
+    async def _handle(self, request: web.Request) -> web.StreamResponse:
+        protocols, token = bearer.split(request.headers.get("Sec-WebSocket-Protocol", ""))
+        self._authenticate(token or request.headers.get("Authorization", "").removeprefix("Bearer "))
+        if request.path.startswith("/knarr/v1/"):
+            response = await asyncio.to_thread(lambda: run_blocking(self._explain(request)))
+            return web.json_response(MessageToDict(response, always_print_fields_with_no_presence=True))
+        return await (self._relay_socket(request, protocols) if wants_upgrade(request) else self._relay(request))
+
+    async def _explain(self, request: web.Request) -> Message:
+        endpoint, query = request.path.rpartition("/")[2], request.query
+        if endpoint not in ("why", "tree"):
+            raise unsupported(endpoint.capitalize())
+        ref = pb.ObjectRef(namespace=query.get("namespace"), name=query.get("name"))
+        if name := query.get("kind"):
+            try:
+                kind = KNOWN.by_kind(query["apiVersion"], name) if query.get("apiVersion") else KNOWN.by_name(name)
+            except UnknownKind as err:
+                raise errors.NotFound(str(err)) from err
+            ref.api_version, ref.kind = kind.api_version, kind.kind
+        if endpoint == "tree":
+            return await client_insight.tree(self._client, ref)
+        return await client_insight.why(self._client, pb.WhyRequest(object=ref, passive="passive" in query))
+
+    async def _relay(self, request: web.Request) -> web.StreamResponse:
+        content_type, accept = (request.headers.get(name, JSON) for name in ("Content-Type", "Accept"))
+        target, body = request.rel_url.raw_path_qs, await request.read()
+        call = Call(request.method, target, (), body, content_type, accept, self._headers)
+        async with await self._transport.send(call, None) as upstream:
+            headers = [item for item in upstream.headers.items() if item[0].lower() in ("content-type", "warning")]
+            response = web.StreamResponse(status=upstream.status, headers=headers)
+            with suppress(aiohttp.ClientError, ConnectionError):  # either side has closed a stream
+                await response.prepare(request)
+                async for chunk in upstream.content.iter_any():
+                    await response.write(chunk)
+        return response
+
+    async def _relay_socket(self, request: web.Request, protocols: list[str]) -> web.StreamResponse:
+        # Kubernetes refuses a watch without an origin.
+        options = {"protocols": protocols, "origin": self._transport.server, "metadata": self._headers}
+        async with self._transport.ws_connect(request.rel_url.raw_path_qs, **options) as upstream:
+            browser = web.WebSocketResponse(protocols=[upstream.protocol] if upstream.protocol else protocols)
+            await browser.prepare(request)
+            copying = [asyncio.create_task(_copy(browser, upstream)), asyncio.create_task(_copy(upstream, browser))]
+            try:
+                await asyncio.wait(copying, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                await cancel_and_wait(*copying)
+        await browser.close()
+        return browser
+
+
+async def _copy(source: Socket, destination: Socket) -> None:
+    with suppress(ConnectionError):
+        async for message in source:
+            if message.type is aiohttp.WSMsgType.TEXT:
+                await destination.send_str(message.data)
+            elif message.type is aiohttp.WSMsgType.BINARY:
+                await destination.send_bytes(message.data)
+
+
+@web.middleware
+async def _report_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
+    try:
+        return await handler(request)
+    except errors.ApiError as err:
+        return web.json_response(to_json(to_status(err)), status=err.code)
