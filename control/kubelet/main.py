@@ -20,6 +20,7 @@ from control.client.flags import add_client_flags, client_of, client_tls
 from control.kubelet.api.rpc import SERVICE, NodeService
 from control.kubelet.config.settings import DEFAULTS, Settings, add_housekeeping_flags, read_settings
 from control.kubelet.config.thresholds import SettingError
+from control.kubelet.cri.built_images import is_built_by_test
 from control.kubelet.cri.images import Images
 from control.kubelet.cri.peer_images import PeerImages
 from control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
@@ -235,11 +236,12 @@ async def services(
             plugins = Plugins(client, args.node_name, root / "plugins_registry")
             stages = root / "plugins/kubernetes.io/csi"
             peers = PeerImages(client, runtime, args.node_name, client_tls(args))
+            records, is_pinned = PullRecords(root / "pulled-images"), functools.partial(is_built_by_test, client)
             yield (
                 Services(
                     client=client,
                     runtime=runtime,
-                    images=Images(runtime, fetch=peers.fetch, records=PullRecords(root / "pulled-images")),
+                    images=Images(runtime, fetch=peers.fetch, records=records, is_pinned=is_pinned),
                     volumes=Volumes(root / "pods"),
                     node=node,
                     read_dns=functools.partial(read_dns, args),

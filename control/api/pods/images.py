@@ -14,6 +14,8 @@ from control.api.serialization.custom_objects import PACKAGE
 
 LIST_NAMESPACE, LIST_NAME, LIST_KEY = "kube-system", "knarr-workload-images", "images"
 """The ConfigMap with the images of all workloads, a line each. Only a cluster of 'ctl up --kubernetes' has it."""
+BUILT_LIST_NAME = "knarr-built-images"
+"""The ConfigMap in the same namespace with the images that the test kit has built."""
 
 _TEMPLATED = ("replicationcontrollers", "replicasets", "deployments", "daemonsets", "statefulsets", "jobs")
 _POD_SPECS = {

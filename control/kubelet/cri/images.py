@@ -71,7 +71,8 @@ class Images:
     """The images of one runtime. ``now`` is the clock, seconds since the epoch.
 
     ``fetch`` copies an image from another node and returns that node's name, or "" if none has it. With ``records``,
-    an image that is private to other pods counts as missing.
+    an image that is private to other pods counts as missing. An image for which ``is_pinned`` is true is not pulled
+    if it is present, even with the policy Always.
     """
 
     def __init__(
@@ -80,7 +81,9 @@ class Images:
         now: Callable[[], float] = time.time,
         fetch: Fetch | None = None,
         records: PullRecords | None = None,
+        is_pinned: Callable[[str], Awaitable[bool]] | None = None,
     ) -> None:
+        self._is_pinned = is_pinned
         self._runtime, self._now, self._fetch, self._records = runtime, now, fetch, records
         self._pulls: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -92,6 +95,8 @@ class Images:
         Raises ImagePullError, or RuntimeCallError if the runtime is down.
         """
         policy, name, auths = pull_policy(spec), spec.image, list(auths)
+        if policy == "Always" and self._is_pinned is not None and await self._is_pinned(name):
+            policy = "IfNotPresent"
         if policy != "Always":
             image = await self._find(name, auths)
             if image is not None:

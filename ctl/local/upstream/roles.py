@@ -82,8 +82,9 @@ def objects(has_hollow_nodes: bool) -> Iterator[Any]:
         metadata={"name": "knarr:metrics-reader", "labels": {f"{GROUP}/aggregate-to-view": "true"}},
         rules=[rule("get list", "metrics.k8s.io", "pods")],
     )
+    names = f"{apiservers.NAME} {images.LIST_NAME} {images.BUILT_LIST_NAME}"
     metadata = {"name": "knarr:node-settings", "namespace": apiservers.NAMESPACE}
-    yield rbac.Role(metadata=metadata, rules=[rule(READ, "", "configmaps", f"{apiservers.NAME} {images.LIST_NAME}")])
+    yield rbac.Role(metadata=metadata, rules=[rule(READ, "", "configmaps", names)])
     reference = rbac.RoleRef(apiGroup=GROUP, kind="Role", name=metadata["name"])
     yield rbac.RoleBinding(metadata=metadata, subjects=[NODES], roleRef=reference)
 

@@ -1,0 +1,20 @@
+"""The images that the test kit has built, which pods run whatever their ``imagePullPolicy`` is.
+
+On knarr's API server a MutatingAdmissionPolicy changes the pods. Kubernetes has that only from 1.36, so on its API
+server the test kit lists the images in a ConfigMap instead (``ctl.testkit.pull_policy``).
+"""
+
+from control.api.pods.images import BUILT_LIST_NAME, LIST_NAMESPACE
+from control.client import Client, errors
+from protos.k8s.core_v1_pb2 import ConfigMap
+
+
+async def is_built_by_test(client: Client, image: str) -> bool:
+    """Whether the list has this image."""
+    if not client.is_http:
+        return False
+    try:
+        built = await client.get(ConfigMap, BUILT_LIST_NAME, LIST_NAMESPACE)
+    except errors.ApiError:  # not a test cluster; or the API server is down, which must not hold up a static pod
+        return False
+    return any(image in spellings.split() for spellings in built.data.values())
