@@ -27,10 +27,11 @@ class Issue(NamedTuple):
 @dataclass
 class Checklist:
     """``issues`` are verified problems, the root cause first. ``warnings`` are observations that may be intended; each
-    follows the word "but". ``reasons`` are other facts."""
+    follows the word "but". ``pending`` says which normal steps are not complete. ``reasons`` are other facts."""
 
     issues: list[Issue] = field(default_factory=list)
     warnings: list[Issue] = field(default_factory=list)
+    pending: list[str] = field(default_factory=list)
     reasons: list[pb.Reason] = field(default_factory=list)
     checked: list[str] = field(default_factory=list)
     not_checked: list[str] = field(default_factory=list)
@@ -50,6 +51,7 @@ class Checklist:
         """Summarize the first issue and list the others. Without issues, ``healthy`` and ``steps`` apply."""
         name = f"{kind_name(obj)} {obj.metadata.name}"
         issues, warnings = ([*{item.text: item for item in items}.values()] for items in (self.issues, self.warnings))
+        healthy = next(iter(self.pending), healthy)
         if issues:
             text = issues[0].text
         elif warnings:
@@ -69,6 +71,7 @@ class Checklist:
 
     def record(self, response: pb.WhyResponse) -> pb.WhyResponse:
         """Add what was checked to an explanation, and return it."""
+        response.is_progressing = bool(self.pending) and not response.is_problem
         response.checked[:] = dict.fromkeys((*response.checked, *self.checked))
         response.not_checked[:] = dict.fromkeys((*response.not_checked, *self.not_checked))
         return response
@@ -82,7 +85,8 @@ def attach_log(response: pb.WhyResponse, lines: Sequence[str]) -> None:
 
 def describe_checks(response: pb.WhyResponse) -> list[pb.Reason]:
     """The reasons that list what an explanation has checked, and what it has not."""
-    checked, is_clean = ", ".join(response.checked), not (response.is_problem or response.observations)
+    checked = ", ".join(response.checked)
+    is_clean = not (response.is_problem or response.is_progressing or response.observations)
     texts = [f"No problems found (checked: {checked})." if is_clean else f"Checked: {checked}."] if checked else []
     texts += [f"Not checked: {'; '.join(response.not_checked)}."] if response.not_checked else []
     return [because(text) for text in texts]

@@ -7,11 +7,12 @@ import re
 
 from control.api.pods import resources
 from control.api.pods.restarts import should_restart
-from control.insight import configuration, logs, probes, remedies, spec_checks
+from control.insight import configuration, logs, probes, remedies
 from control.insight.checklist import Checklist, attach_log
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Step, amount, build_response, count, error_line, sentence
 from control.insight.probes import RECENT_S
+from control.insight.shared.programs import shell_script
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
@@ -58,7 +59,6 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
     start += f"{'init ' if remedies.is_init(pod, status.name) else ''}container {status.name}"
     lines, reasons, checks = logs.last_lines(pod, status.name, cluster, previous), [describe_exit(last)], Checklist()
     logs.check_log(checks, pod, status.name, cluster, previous)
-    logs.check_mounts(checks, pod, status.name, cluster)
     configuration.check_optional(checks, pod, spec, cluster)
     if not is_final:
         reasons.append(f"It has restarted {count(status.restartCount, 'time')}. The back-off grows with each restart.")
@@ -99,7 +99,7 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
 
 def _keep_running(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Step:
     """The step for a container that exits with code 0 and is restarted."""
-    script = " ".join(spec_checks.shell_script(spec))
+    script = " ".join(shell_script(spec))
     if re.search(r"(?<![&>])&\s*($|\n)|\bservice \S+ start\b", script):
         return remedies.manifest(pod, cluster, "run the server in the foreground: the container ends with its script")
     return remedies.manifest(pod, cluster, "run a server in the foreground, or use a Job for a task that completes")

@@ -9,7 +9,7 @@ from difflib import get_close_matches
 from control.api.meta import ApiObject
 from control.api.networking.precedence import find_port
 from control.controllers.network.target_ports import target_port
-from control.insight import addresses, network_policies, remedies
+from control.insight import addresses, network_policies, progress, remedies
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.endpoints import ready_pods
@@ -208,6 +208,8 @@ def _check_service(pod: core.Pod, service: core.Service, number: int, cluster: C
         step = remedies.manifest(pod, cluster, f"use port {service.spec.ports[0].port} in its configuration")
         return f"{name} has no port {number}, only {available}", [step, *steps]
     if not service.spec.selector or cluster.visible("pods", service.metadata.namespace) is None:
+        return None
+    if progress.expects_endpoints(service, cluster):
         return None
     backends = ready_pods(service, cluster)
     if not backends:

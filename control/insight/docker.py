@@ -4,106 +4,29 @@ As for pods, a log line is only a lead: the other containers, their networks and
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
-from shlex import quote
-from typing import Any
 
 from control.insight import addresses, logs
 from control.insight.checklist import Checklist, Issue, attach_log, describe_checks
 from control.insight.container_failures import EXIT_CODES, SIGNALS
 from control.insight.dependencies import LOOPBACK
-from control.insight.formatting import Step, amount, because, count, error_line, join_names, sentence
-from knarr import single_id
+from control.insight.docker_subject import Container, DockerSubject
+from control.insight.formatting import Finding, Step, amount, because, count, error_line, join_names, sentence
+from control.insight.progress import REACTION_S
+from control.insight.shared import causes, files, programs
 from protos.knarr import insight_pb2 as pb
 
-COMPOSE = "com.docker.compose"
 STOPPED_CODES = (0, 130, 137, 143)
 """The exit codes of a program that completes, or that is stopped by the user."""
 STABLE_S = 10
 """How long a restarted container must run to no longer count as crash-looping, in seconds."""
 
 
-@dataclass(frozen=True)
-class Container:
-    """``details`` is the response to ``GET /containers/ID/json``."""
-
-    details: Mapping[str, Any]
-    log: Sequence[str] = ()
-    sockets: Sequence[tuple[str, int]] | None = None
-    """The addresses and TCP ports that it listens on; None if they are not known."""
-    uptime_s: float = 0
-    is_image_replaced: bool = False
-    has_single_id: bool = False
-    """Whether its node has only one user ID."""
-
-    @property
-    def name(self) -> str:
-        """The name, without the API's leading slash."""
-        return str(self.details["Name"]).removeprefix("/")
-
-    @property
-    def state(self) -> Mapping[str, Any]:
-        """The field ``State``."""
-        return dict(self.details["State"])
-
-    @property
-    def is_running(self) -> bool:
-        """Whether its program runs now."""
-        return bool(self.state["Status"] == "running")
-
-    @property
-    def networks(self) -> Mapping[str, Any]:
-        """Its endpoints, by the name of the network."""
-        return dict(self.details["NetworkSettings"].get("Networks") or {})
-
-    @property
-    def published(self) -> list[tuple[int, int]]:
-        """Its published TCP ports, each as that of the host (0 if it is random) and that of the container."""
-        bindings = self.details["HostConfig"].get("PortBindings") or {}
-        ports = [(int(port[:-4]), items or ()) for port, items in bindings.items() if re.fullmatch(r"\d+/tcp", port)]
-        return [
-            (int(host) if (host := item["HostPort"]).isdecimal() else 0, port) for port, all_ in ports for item in all_
-        ]
-
-    def label(self, name: str) -> str:
-        """The value of one of Compose's labels, such as ``project``."""
-        return str((self.details["Config"].get("Labels") or {}).get(f"{COMPOSE}.{name}", ""))
-
-    def has_name(self, host: str) -> bool:
-        """Whether this is its name, or an alias in one of its networks."""
-        aliases = [alias for endpoint in self.networks.values() for alias in endpoint.get("Aliases") or ()]
-        return host in (name.lower() for name in (self.name, self.label("service"), *aliases))
-
-    def step(self, verb: str, purpose: str) -> Step:
-        """The step ``ctl container VERB NAME``."""
-        return f"ctl container {verb} {quote(self.name)}", purpose
-
-    def edit(self, change: str) -> Step:
-        """The step for a change that requires a new container."""
-        if self.label("service"):
-            return (
-                f"ctl compose up -d {quote(self.label('service'))}",
-                f"in the project's directory, after you {change}",
-            )
-        return self.step("inspect", f"show its settings; {change}, and create it again")
-
-
 def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
     """Explain a container. Of the ``others``, only ``details`` and ``sockets`` are used."""
     checks, lines = Checklist(checked=["state", "log"]), logs.tail(container.log)
-    causes = [*_dependencies(container, others), *_connections(container, others), *_read_only(container)]
-    text, steps = _failure(container)
-    if text:
-        causes += _single_id(container)
-    if text and causes:
-        first = causes.pop(0)
-        checks.issues.append(Issue(f"{text}, and {first.text}", [*first.steps, *steps]))
-    elif text:
-        is_exit = lines and not container.is_running and not container.state["Error"]
-        checks.issues.append(Issue(f"{text}. Last log line: {lines[-1].strip()}" if is_exit else text, steps))
-    checks.warnings += causes
+    _check_state(checks, container, others)
     if container.is_running:
         _check_running(checks, container)
         if logs.has_errors(lines) and not (checks.issues or checks.warnings):
@@ -120,9 +43,10 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
     response = pb.WhyResponse(
         object=pb.ObjectRef(kind="Container", name=container.name),
         summary=sentence(f"Container {container.name} {text}"),
-        reasons=[because(sentence(reason)) for reason in reasons],
+        reasons=[because(sentence(reason)) for reason in reasons] + checks.reasons,
         next=[pb.Step(command=command, purpose=purpose) for command, purpose in dict(steps).items()],
         is_problem=bool(checks.issues),
+        is_progressing=_is_starting(container) and not checks.issues,
         observations=[warning.text for warning in checks.warnings],
     )
     attach_log(response, lines if items else ())
@@ -130,8 +54,38 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
     return response
 
 
+def _check_state(checks: Checklist, container: Container, others: Sequence[Container]) -> None:
+    """Add the container's failure with its first cause. Other causes, and all without a failure, are warnings."""
+    subject, lines = DockerSubject(container, others), logs.tail(container.log)
+    found = [*_dependencies(container, others), *_connections(container, others)]
+    found += [Issue(*finding) for finding in causes.in_log(subject, logs.recent_lines(container.log))]
+    doubts = [] if found else [Issue(*finding) for finding in causes.in_settings(subject)]
+    text, steps = _failure(container)
+    if text and found:
+        first = found.pop(0)
+        checks.issues.append(Issue(f"{text}, and {first.text}", [*first.steps, *steps]))
+    elif text:
+        is_exit = lines and not container.is_running and not container.state["Error"]
+        checks.issues.append(Issue(f"{text}. Last log line: {lines[-1].strip()}" if is_exit else text, steps))
+    checks.warnings += [item for item in (*found, *doubts) if item.text not in text]
+    checks.checked.append("settings")
+    if container.facts is None and subject.mounts():
+        checks.skip("mounts", "the engine does not report their content")
+    files.check_mounts(checks, subject)
+
+
+def _is_starting(container: Container) -> bool:
+    """Whether a container is in its first run, and still has time to pass its health check or to open a port."""
+    if not container.is_running or container.details["RestartCount"]:
+        return False
+    is_silent = bool(container.published) and container.sockets == [] and container.uptime_s < REACTION_S
+    return is_silent or (container.state.get("Health") or {}).get("Status") == "starting"
+
+
 def _healthy(container: Container) -> str:
     state = container.state
+    if _is_starting(container) and not state.get("Health"):
+        return "is starting: its program listens on no port yet"
     if container.is_running:
         health = (state.get("Health") or {}).get("Status", "")
         return "is running" + {"healthy": " and healthy", "starting": ", and its health check has not passed yet"}.get(
@@ -153,7 +107,8 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
         [container.step("logs", "show its logs")],
     )
     if state["Error"] and not container.is_running:
-        return f"cannot start: {state['Error']}", [_start_step(container)]
+        cause, steps = _start_failure(container)
+        return f"cannot start: {cause}", steps
     if state["OOMKilled"] and (limit := host_config.get("Memory")) and code != 0:
         step = container.edit("raise its memory limit")
         return f"was killed, because it exceeded its memory limit of {amount('memory', limit)}", [step, *steps]
@@ -182,17 +137,11 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
     return "", []
 
 
-def _start_step(container: Container) -> Step:
-    error, program = container.state["Error"], container.details["Path"]
+def _start_failure(container: Container) -> Finding:
+    error = container.state["Error"]
     if re.search("already allocated|already in use", error):
-        return container.edit("publish another port, or stop the program that has this one")
-    if program.startswith("-"):
-        return container.edit("put the program before its flags: a command replaces the image's CMD")
-    if re.search("no such file|no such program|not found", error):
-        return container.edit("correct its command; a script needs LF line endings and an installed interpreter")
-    if "permission denied" in error.lower():
-        return container.edit("make the program executable, for example with COPY --chmod=755")
-    return container.step("start", "try again")
+        return error, [container.edit("publish another port, or stop the program that has this one")]
+    return programs.why_not_started(DockerSubject(container), error) or (error, [container.step("start", "try again")])
 
 
 def _open_ports(container: Container) -> list[int]:
@@ -214,13 +163,16 @@ def _port_problem(container: Container, port: int) -> tuple[str, Step] | None:
 
 
 def _check_running(checks: Checklist, container: Container) -> None:
-    if container.published and container.sockets is None:
+    if container.published and _is_starting(container) and not container.sockets:
+        checks.skip("published ports", "it is still starting")
+    elif container.published and container.sockets is None:
         checks.skip("published ports", "its sockets are not visible")
     elif container.published:
         checks.checked.append("published ports")
-    for port in sorted({port for _, port in container.published}):
-        if problem := _port_problem(container, port):
-            checks.issues.append(Issue(f"refuses connections to its published port {port}: {problem[0]}", [problem[1]]))
+        for port in sorted({port for _, port in container.published}):
+            if problem := _port_problem(container, port):
+                text = f"refuses connections to its published port {port}: {problem[0]}"
+                checks.issues.append(Issue(text, [problem[1]]))
     checks.checked.append("image build")
     if container.is_image_replaced:
         text = f"runs an older build of {container.details['Config']['Image']}: a restart does not change its image"
@@ -237,24 +189,6 @@ def _dependencies(container: Container, others: Sequence[Container]) -> Iterator
             yield Issue(f"it depends on {other.label('service')}, which {text}", [step])
 
 
-def _read_only(container: Container) -> Iterator[Issue]:
-    recent = "\n".join(container.log[-logs.LINES_MAX :])
-    if not re.search("read-only file system|usable temporary", recent, re.IGNORECASE):
-        return
-    for mount in container.details.get("Mounts") or ():
-        if not mount["RW"] and mount["Destination"] in recent:
-            yield Issue(f"its mount on {mount['Destination']} is read-only", [container.edit("remove 'ro' from it")])
-            return
-    if container.details["HostConfig"].get("ReadonlyRootfs"):
-        yield Issue("its root filesystem is read-only", [container.edit("mount a tmpfs where it writes")])
-
-
-def _single_id(container: Container) -> Iterator[Issue]:
-    if container.has_single_id and single_id.has_id_failure(container.log[-logs.LINES_MAX :]):
-        steps = [container.edit("set the user that it needs"), ("ctl doctor", "show how to get subordinate IDs")]
-        yield Issue(f"it cannot change its user or a file's owner: this node {single_id.CAUSE}", steps)
-
-
 def _connections(container: Container, others: Sequence[Container]) -> Iterator[Issue]:
     """The failed lookups and connections in the log that would fail again now."""
     if str(container.details["HostConfig"].get("NetworkMode")).startswith(("host", "container:")):
@@ -262,7 +196,7 @@ def _connections(container: Container, others: Sequence[Container]) -> Iterator[
     lines = [line[: logs.SCANNED_MAX] for line in reversed(container.log)]
     lookups = [line for line in lines if addresses.LOOKUP_FAILED.search(line)]
     refusals = [line for line in lines if addresses.CONNECTION_FAILED.search(line) and line not in lookups]
-    settings = dict(item.partition("=")[::2] for item in container.details["Config"].get("Env") or ())
+    settings = container.environment
     configured = [address for name in settings for address in addresses.in_variable(name, settings)]
     peers = [other for other in others if other.label("project") in ("", container.label("project"))]
     peers += [other for other in others if other not in peers and other.networks.keys() & container.networks.keys()]

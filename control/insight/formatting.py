@@ -84,6 +84,11 @@ def build_response(
     )
 
 
+def is_noteworthy(response: pb.WhyResponse) -> bool:
+    """Whether a list of problems should mention an object, although it has none."""
+    return not response.is_problem and (response.is_progressing or bool(response.observations))
+
+
 def join_names(names: Sequence[str], limit: int = 4) -> str:
     """``a, b and 3 more``."""
     if not names:

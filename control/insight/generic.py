@@ -7,9 +7,10 @@ from typing import Any
 from control.api import meta
 from control.api.storage import claims
 from control.controllers.storage.claims import plan
-from control.insight import remedies
+from control.insight import progress, remedies
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import (
+    Finding,
     ago,
     because,
     build_response,
@@ -43,17 +44,43 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
     mismatches = [
         because(f"Volume {v.metadata.name} does not match: {claims.mismatch_reason(v, claim)}.") for v in volumes
     ]
+    users = _users_of(claim, cluster)
+    if actions.reason == "ExternalProvisioning" and any(progress.is_new(obj, cluster) for obj in (claim, *users)):
+        return progress.report(claim, "is waiting for its volume to be provisioned")
     if actions.reason == "WaitForFirstConsumer":
-        users = [p for p in cluster.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(p)]
         if not users:
             text = f"{name} is not bound yet, because no pod uses it: its storage class waits for the first consumer."
             return build_response(claim, text, is_problem=False)
+        if all(pod.spec.nodeName for pod in users) and (finding := pinned_claim(users[0], cluster)):
+            text = f"{name} is not bound. Pod {users[0].metadata.name} uses it, but {finding[0]}."
+            return build_response(claim, text, steps=finding[1])
+        if progress.is_new(users[0], cluster) and not users[0].status.conditions:
+            return progress.report(claim, f"is waiting for {object_arg(users[0])} to be scheduled")
         return build_response(claim, f"{name} is waiting for {object_arg(users[0])} to be scheduled.", cause=users[0])
     steps = [("ctl get storageclasses", "list the storage classes; the default class provisions volumes automatically")]
     class_name, cause = claim.spec.storageClassName, sentence(actions.message)
     if actions.reason == "ProvisioningFailed" and storage_class is None:
         cause = f"its storage class {class_name} does not exist." if cluster.lacks("storageclasses", class_name) else ""
     return build_response(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), mismatches[:5], steps)
+
+
+def _users_of(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> list[core.Pod]:
+    return [pod for pod in cluster.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(pod)]
+
+
+def pinned_claim(pod: core.Pod, cluster: ClusterView) -> Finding | None:
+    """The claim that waits for the scheduler to select a node, although its pod already has one."""
+    for name in claims.used_by(pod):
+        claim = cluster.peek("persistentvolumeclaims", f"{pod.metadata.namespace}/{name}")
+        if claim is None or claim.spec.volumeName or claims.SELECTED_NODE in claim.metadata.annotations:
+            continue
+        storage_class = cluster.peek("storageclasses", claim.spec.storageClassName)
+        if storage_class is not None and storage_class.volumeBindingMode == "WaitForFirstConsumer":
+            fields = {"nodeName": None, "nodeSelector": {"kubernetes.io/hostname": pod.spec.nodeName}}
+            text = f"its nodeName bypasses the scheduler, and claim {name} gets a volume only when the scheduler "
+            step = remedies.patch(pod, cluster, fields, "select the node with nodeSelector instead")
+            return f"{text}selects a node (WaitForFirstConsumer)", [step]
+    return None
 
 
 def _reachability_check(
@@ -135,9 +162,14 @@ def why_namespace(namespace: core.Namespace, cluster: ClusterView, kinds: Iterab
 def why_generic(obj: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain an object of any kind from what all kinds have: deletion, conditions and events."""
     name = f"{kind_name(obj)} {obj.metadata.name}"
+    users = _users_of(obj, cluster) if isinstance(obj, core.PersistentVolumeClaim) and meta.is_deleting(obj) else []
+    if users and all(progress.is_stopping(pod, cluster) for pod in users):
+        return progress.report(obj, f"is being deleted, and is waiting for {object_arg(users[0])} to stop")
     if meta.is_deleting(obj):
         finalizers = join_names(list(obj.metadata.finalizers))
         notes = ["The controller that set a finalizer removes it after cleaning up."]
+        if progress.is_stopping(obj, cluster) and not users:
+            return progress.report(obj, "is being deleted", [f"Its finalizers: {finalizers}.", *notes])
         if not obj.metadata.finalizers:
             return build_response(obj, f"{name} is being deleted.")
         show = f"ctl get {object_arg(obj)}{namespace_flag(obj)} -o yaml", "show its finalizers"

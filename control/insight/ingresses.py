@@ -18,7 +18,7 @@ from control.api.networking.ingress import (
 )
 from control.api.networking.ingress_annotations import NGINX, AccessError, access_of, ignored_annotations, restrictions
 from control.api.networking.precedence import PROTOCOLS, REWRITE, backend_protocol, find_port, path_match
-from control.insight import certificates, listeners, services, shadowing
+from control.insight import certificates, listeners, progress, services, shadowing
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Finding, Step, build_response, join_names, namespace_flag, object_arg
@@ -55,7 +55,9 @@ def why_ingress(ingress: Ingress, cluster: ClusterView) -> pb.WhyResponse:
         checks.skip("listener and route precedence", f"the controller {classes[class_name].spec.controller} serves it")
     _check_tls(checks, ingress, cluster)
     _check_backends(checks, ingress, is_served(ingress, classes), cluster)
-    if not ingress.status.loadBalancer.ingress:
+    if not ingress.status.loadBalancer.ingress and progress.is_new(ingress, cluster):
+        checks.pending.append("has no address yet")
+    elif not ingress.status.loadBalancer.ingress:
         checks.issues.append(Issue("has no address yet", [("ctl status", "check that the controllers are running")]))
     return checks.report(ingress, "sends requests to its services")
 

@@ -7,11 +7,12 @@ import re
 from collections.abc import Sequence
 from itertools import groupby
 
-from control.insight import addresses, configuration, dependencies, files, remedies, spec_checks, spec_mistakes
+from control.insight import addresses, configuration, dependencies, remedies, spec_checks, spec_mistakes
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, because, join_names
-from knarr import single_id
+from control.insight.formatting import Finding
+from control.insight.pod_subject import PodSubject
+from control.insight.shared import causes, files
 from protos.k8s import core_v1_pb2 as core
 
 LINES_MAX = 10
@@ -23,9 +24,6 @@ ERROR = re.compile(
 )
 HARMLESS = re.compile(r"\b(info|notice|debug)\b[]:]|TLS handshake error.*(EOF|reset)", re.IGNORECASE)
 """Lines with a low severity, and what Go's servers log for a connection that only checks the port."""
-MISSING_FILE = re.compile(
-    r"no such|not found|cannot find|can.?t open|no module|not exist|ENOENT|could not", re.IGNORECASE
-)
 FORBIDDEN = re.compile(
     r'User "system:serviceaccount:(?P<account>[-a-z0-9.:]+)" cannot (?P<verb>[a-z]+) '
     r'resource "(?P<resource>[-a-z0-9/]+)" in API group "(?P<group>[-a-z0-9.]*)"'
@@ -52,6 +50,11 @@ def has_errors(lines: Sequence[str]) -> bool:
     return any(ERROR.search(line) or addresses.LOOKUP_FAILED.search(line) for line in relevant)
 
 
+def recent_lines(log: Sequence[str]) -> list[str]:
+    """The lines in which the checks look for errors."""
+    return [line for line in _clean(log[-LINES_MAX:]) if not HARMLESS.search(line)]
+
+
 def _clean(log: Sequence[str]) -> list[str]:
     lines = (re.sub(r"\x1b\[[0-9;]*m", "", line[:SCANNED_MAX]) for line in log)
     return ["".join(char if char.isprintable() else " " for char in line).rstrip() for line in lines]
@@ -67,69 +70,17 @@ def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: Cluster
     findings = [_missing_role(pod, log, cluster), *configuration.missing_sub_paths(pod, spec, cluster)]
     checks.issues += [Issue(*finding) for finding in findings if finding]
     dependencies.check(checks, pod, container, log, cluster)
-    recent = [line for line in log[-LINES_MAX:] if not HARMLESS.search(line)]
-    findings = [
-        _id_limit(pod, container, recent, cluster),
-        hidden_file(pod, container, [line for line in recent if MISSING_FILE.search(line)], cluster),
-        *files.find(pod, spec, recent, cluster),
-        *spec_mistakes.find(pod, spec, recent, cluster),
-    ]
+    subject, recent = PodSubject(pod, container, cluster), recent_lines(log)
+    findings = [*causes.in_log(subject, recent), *spec_mistakes.find(pod, spec, recent, cluster)]
     # A container that has become ready may well have coped with these.
     is_ready = not previous and any(item.ready for item in pod.status.containerStatuses if item.name == container)
     (checks.warnings if is_ready else checks.issues).extend(Issue(*finding) for finding in findings if finding)
     if not checks.issues:  # these need no error in the log
         checks.checked.append("spec")
-        checks.warnings += [Issue(*finding) for finding in spec_checks.find(pod, spec, cluster)]
+        doubts = (*causes.in_settings(subject), *spec_checks.find(pod, spec, cluster))
+        checks.warnings += [Issue(*finding) for finding in doubts if finding not in findings]
         dependencies.check_configured(checks, pod, spec, cluster)
-
-
-def _id_limit(pod: core.Pod, container: str, log: Sequence[str], cluster: ClusterView) -> Finding | None:
-    """The limit of a rootless node, if the log reports that a change of a user or an owner has failed."""
-    if not single_id.has_id_failure(log):
-        return None
-    facts = cluster.container(pod, container)
-    if facts is None or facts.user_ids != 1:
-        return None
-    text = f"it cannot change its user or a file's owner: node {pod.spec.nodeName} {single_id.CAUSE}"
-    purpose = "start as a user other than root, so that the program does not try to become one"
-    step = remedies.patch_container(pod, cluster, container, {"securityContext": {"runAsUser": 1000}}, purpose)
-    return text, [step, ("ctl doctor", "show how to get subordinate IDs")]
-
-
-def hidden_file(pod: core.Pod, container: str, errors: Sequence[str], cluster: ClusterView) -> Finding | None:
-    """The mount that hides a file of the image, if one of the error messages names that file."""
-    facts = cluster.container(pod, container) if errors else None
-    if facts is None:
-        return None
-    for hidden in facts.hidden_files:
-        for name in hidden.names:
-            # A module is named without its extension, in quotes.
-            path, module = re.escape(f"{hidden.mount_path}/{name}"), re.escape(name.partition(".")[0] or name)
-            file = rf"{path}|(?<![\w./-])(\./)?{re.escape(name)}" if "." in name else rf"{path}|\./{re.escape(name)}"
-            if any(re.search(rf"({file})(?![\w.-])|[\"'](\./)?{module}[\"'.]", line) for line in errors):
-                volume = _volume_at(pod, container, hidden.mount_path)
-                step = remedies.manifest(pod, cluster, "mount it on another directory, or single files with subPath")
-                text = f"{volume}, mounted on {hidden.mount_path}, hides {hidden.mount_path}/{name} of the image"
-                return text, [step]
-    return None
-
-
-def check_mounts(checks: Checklist, pod: core.Pod, container: str, cluster: ClusterView) -> None:
-    """Add a reason for each mount that hides files of the image. That may be intended."""
-    mounts = {mount.mountPath.rstrip("/") for mount in remedies.container_named(pod, container).volumeMounts}
-    facts = cluster.container(pod, container) if mounts else None
-    if facts is None or not facts.has_files:
-        return
-    checks.checked.append("mounts")
-    for hidden in (hidden for hidden in facts.hidden_files if hidden.mount_path in mounts):
-        volume = _volume_at(pod, container, hidden.mount_path)
-        text = f"In {hidden.mount_path}, {volume} hides files of the image: {join_names(hidden.names)}."
-        checks.reasons.append(because(text))
-
-
-def _volume_at(pod: core.Pod, container: str, path: str) -> str:
-    mounts = remedies.container_named(pod, container).volumeMounts
-    return next((f"volume {mount.name}" for mount in mounts if mount.mountPath.rstrip("/") == path), "a volume")
+    files.check_mounts(checks, subject)
 
 
 def _missing_role(pod: core.Pod, log: Sequence[str], cluster: ClusterView) -> Finding | None:

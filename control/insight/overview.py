@@ -7,7 +7,7 @@ from control.api import meta
 from control.api.gateway import names as gateway_api
 from control.insight import remedies, workloads
 from control.insight.cluster_view import ClusterView
-from control.insight.formatting import because, count, join_names, kind_name
+from control.insight.formatting import because, count, is_noteworthy, join_names, kind_name
 from control.insight.tree import REPLICATED_KINDS, state_of
 from control.insight.why import explain_with_causes
 from protos.knarr import insight_pb2 as pb
@@ -30,13 +30,16 @@ def overview(cluster: ClusterView, namespace: str, plural: str = "") -> pb.WhyRe
     )
     where = f"in namespace {namespace}" if namespace else "in the cluster"
     text = f"{count(len(problems), 'object')} {where} {'needs' if len(problems) == 1 else 'need'} attention."
-    response = pb.WhyResponse(summary=text if problems else f"No problems found {where}.", is_problem=bool(problems))
+    progressing = 0 if problems else sum(result.is_progressing for _, result in results)
+    if not problems:
+        text = f"No problems found {where}."
+    if progressing:
+        text += f" {count(progressing, 'object is', 'objects are')} still starting or stopping."
+    response = pb.WhyResponse(summary=text, is_problem=bool(problems), is_progressing=bool(progressing))
     for _, problem in problems:
         del problem.reasons[:], problem.nodes[:], problem.log_lines[:]
         response.problems.append(problem)
-    response.reasons.extend(
-        because(result.summary, about=obj) for obj, result in results if result.observations and not result.is_problem
-    )
+    response.reasons.extend(because(result.summary, about=obj) for obj, result in results if is_noteworthy(result))
     if len(objects) > EXPLAINED_MAX:
         response.reasons.append(because(f"Checked {EXPLAINED_MAX} of {len(objects)} objects, those not ready first."))
     requested = [plural] if plural else PLURALS

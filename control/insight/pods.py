@@ -8,7 +8,16 @@ import re
 from control.api import meta
 from control.api.formats import times
 from control.api.pods import crash_loops, resources
-from control.insight import configuration, container_failures, dependencies, logs, portability, probes, remedies
+from control.insight import (
+    configuration,
+    container_failures,
+    dependencies,
+    logs,
+    portability,
+    probes,
+    progress,
+    remedies,
+)
 from control.insight.checklist import Checklist, Issue, attach_log
 from control.insight.cluster_view import ClusterView
 from control.insight.endpoints import traffic
@@ -23,12 +32,13 @@ from control.insight.formatting import (
     object_arg,
     sentence,
 )
+from control.insight.generic import pinned_claim
 from control.insight.scheduling import Placement
 from control.insight.start_failures import why_stuck
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
-NORMAL_WAITING_REASONS = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
+NORMAL_WAITING_REASONS = (*progress.NORMAL_WAITING_REASONS, "CrashLoopBackOff")
 """The reasons of a waiting container that do not indicate a failure to start."""
 
 
@@ -65,8 +75,11 @@ def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placeme
         text = f"{_name(pod)} is pending: it specifies the scheduler {scheduler}, which has not scheduled it."
         step = remedies.patch(pod, cluster, {"schedulerName": "default-scheduler"}, "use the default scheduler")
         return build_response(pod, text, ["The default scheduler ignores such pods."], [step])
+    condition = meta.find_condition(pod.status.conditions, "PodScheduled")
+    may_fit = condition is None if placement is None else placement.decision.node is not None
+    if may_fit and progress.is_new(pod, cluster):
+        return progress.report(pod, "is waiting to be scheduled")
     if placement is None:
-        condition = meta.find_condition(pod.status.conditions, "PodScheduled")
         message = condition.message if condition is not None else "the scheduler has not decided yet"
         text = f"{_name(pod)} is pending: {sentence(message)}"
         return build_response(pod, text, ["You may not list nodes, so the reasons for each node are omitted."])
@@ -99,6 +112,8 @@ def _explain_not_running(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse 
     if cluster.lacks("nodes", name):
         steps = [("ctl get nodes", "list the nodes; pods on nodes that do not exist are deleted after a while")]
         return build_response(pod, f"{_name(pod)} is on node {name}, which does not exist.", steps=steps)
+    if pod.status.phase in ("", "Pending") and (finding := pinned_claim(pod, cluster)):
+        return build_response(pod, f"{_name(pod)} cannot start: {finding[0]}.", steps=finding[1])
     for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
         if status.state.waiting.reason not in NORMAL_WAITING_REASONS:
             return why_stuck(pod, status.name, status.state.waiting.reason, status.state.waiting.message, cluster)
@@ -107,7 +122,9 @@ def _explain_not_running(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse 
         if crash_loops.is_crash_looping(pod, status, cluster.now, _has_backed_off(pod, status, cluster)):
             return _explain_exit(pod, status, cluster)
     if pod.status.phase in ("", "Pending") or any(s.state.HasField("waiting") for s in pod.status.containerStatuses):
-        return _explain_starting(pod, cluster)
+        response = _explain_starting(pod, cluster)
+        response.is_progressing = not response.is_problem and progress.is_new(pod, cluster, progress.START_S)
+        return response
     return _explain_missing_container(pod) if cluster.is_absent(pod) else None
 
 
@@ -196,7 +213,7 @@ def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement |
         text = f"container {join_names(exited)} has exited, and the pod completes only when {join_names(running)} does"
         purpose = "if that is a sidecar, move it to initContainers and give it restartPolicy: Always"
         checks.issues += [Issue(text, [remedies.manifest(pod, cluster, purpose)])] if running else []
-    if not meta.pod_is_ready(pod) and not checks.issues:
+    if not meta.pod_is_ready(pod) and not (checks.issues or checks.pending):
         gates = [gate.conditionType for gate in pod.spec.readinessGates]
         unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
         cause = f": another controller must set its readiness gate {join_names(unmet)}" if unmet else ""
@@ -215,7 +232,8 @@ def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement |
     if checks.issues:
         text = f"is running, but {checks.issues[0].text}"
     else:
-        text = "is running and ready" + (f", but {checks.warnings[0].text}" if checks.warnings else "")
+        text = next(iter(checks.pending), "is running and ready")
+        text += f", but {checks.warnings[0].text}" if checks.warnings else ""
     steps = [*(step for item in (*checks.issues, *checks.warnings) for step in item.steps), *steps]
     explanation = build_response(pod, sentence(f"{_name(pod)} {text}"), reasons, steps, is_problem=bool(checks.issues))
     explanation.observations.extend(f"in pod {pod.metadata.name}, {item.text}" for item in checks.warnings)
@@ -235,12 +253,15 @@ def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerSta
     configuration.check_current(checks, pod, name, cluster)
     configuration.check_optional(checks, pod, spec, cluster)
     logs.check_log(checks, pod, name, cluster)
-    logs.check_mounts(checks, pod, name, cluster)
     event = probes.probe_event(pod, name, "liveness", cluster) if spec.HasField("livenessProbe") else None
     if not status.ready:
         kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"
         cause, steps = probes.failing_probe(pod, name, kind, cluster)
-        checks.issues.append(Issue(f"is not ready: {cause}", [*steps, remedies.describe(pod, "show its probes")]))
+        if progress.is_warming_up(spec, status, cluster) and not probes.is_misconfigured(pod, name, kind, cluster):
+            checks.pending.append(f"is starting: its {kind} probe has not succeeded yet")
+            checks.reasons.append(because(sentence(f"So far, {cause}")))
+        else:
+            checks.issues.append(Issue(f"is not ready: {cause}", [*steps, remedies.describe(pod, "show its probes")]))
     elif event is not None and cluster.now - event.lastTimestamp.seconds < probes.RECENT_S:
         cause, steps = probes.failing_probe(pod, name, "liveness", cluster)
         if steps and (status.restartCount or "listens" in cause):  # otherwise it may only have been slow once
@@ -313,10 +334,6 @@ def _explain_terminating(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
     steps.append(
         (f"ctl delete {object_arg(pod)}{namespace_flag(pod)} --grace-period=0 --force", "delete it immediately")
     )
-    return build_response(
-        pod,
-        f"{_name(pod)} is being deleted.",
-        reasons,
-        steps,
-        is_problem=remaining_s < -5 or bool(pod.metadata.finalizers),
-    )
+    if progress.is_stopping(pod, cluster):
+        return progress.report(pod, "is being deleted", reasons, steps)
+    return build_response(pod, f"{_name(pod)} is being deleted.", reasons, steps)

@@ -6,7 +6,7 @@ from typing import Any
 
 from control.insight import remedies
 from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, Step, error_line
+from control.insight.formatting import Finding, Step, error_line, join_names
 from control.insight.sockets import open_ports, port_problem
 from protos.k8s import core_v1_pb2 as core
 
@@ -70,18 +70,33 @@ class _FailingProbe:
         return remedies.patch_container(self.pod, self.cluster, self.container.name, fields, purpose)
 
 
-def failing_probe(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> Finding:
-    """Why a probe of a container fails, and the steps that fix the probe."""
+def _examine(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> _FailingProbe:
     event = probe_event(pod, name, kind, cluster)
     detail = error_line(event.message.partition("failed: ")[2]) if event is not None else ""
-    probe = _FailingProbe(pod, remedies.container_named(pod, name), kind, detail, cluster)
+    return _FailingProbe(pod, remedies.container_named(pod, name), kind, detail, cluster)
+
+
+def is_misconfigured(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> bool:
+    """Whether a probe fails in a way that a slow start does not explain."""
+    probe = _examine(pod, name, kind, cluster)
+    has_other_port = probe.port and cluster.sockets(pod) and port_problem(pod, probe.port, "TCP", cluster)
+    checks = (_wrong_target, _wrong_scheme, _rejected, _missing_program)
+    return bool(has_other_port) or any(check(probe) for check in checks)
+
+
+def failing_probe(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> Finding:
+    """Why a probe of a container fails, and the steps that fix the probe."""
+    probe = _examine(pod, name, kind, cluster)
     for check in (_wrong_target, _closed_port, _wrong_scheme, _rejected, _missing_program, _timeout):
         if finding := check(probe):
             return f"its {kind} probe {finding[0]}", finding[1]
-    if event is None:
+    if probe_event(pod, name, kind, cluster) is None:
         delay_s = probe.spec.initialDelaySeconds
         return f"its {kind} probe has not succeeded" + (f" (initialDelaySeconds is {delay_s})" if delay_s else ""), []
-    return f"its {kind} probe is failing" + (f": {detail}" if detail else ""), _allow_slow_start(probe)
+    text = f"its {kind} probe is failing" + (f": {probe.detail}" if probe.detail else "")
+    if probe.mechanism == "exec" and REFUSED.search(probe.detail) and (ports := open_ports(pod, "TCP", cluster)):
+        text += f" (the program listens on {join_names([str(port) for port in ports])})"
+    return text, _allow_slow_start(probe)
 
 
 def _allow_slow_start(probe: _FailingProbe) -> list[Step]:

@@ -10,6 +10,8 @@ from control.insight import logs, remedies
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Step, because
+from control.insight.pod_subject import PodSubject
+from control.insight.shared.files import check_mounts
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
@@ -127,7 +129,7 @@ def check_request(
         if root is not None and 0 < root.status < HTTPStatus.BAD_REQUEST:
             text, steps = f"{text}, and to GET / with {_status(root.status)}", [request.strip_path, *steps]
         checks.warnings.append(Issue(f"{name} {text}", steps, log=_log(pod, number, cluster)))
-        logs.check_mounts(checks, pod, _container_at(pod, number), cluster)
+        check_mounts(checks, PodSubject(pod, _container_at(pod, number), cluster))
 
 
 def _status(code: int) -> str:

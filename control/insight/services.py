@@ -12,7 +12,7 @@ from control.api.formats.selectors import from_labels
 from control.api.gateway.names import is_gateway_service
 from control.api.meta import ApiObject
 from control.controllers.network.target_ports import serves, target_port
-from control.insight import listeners, network_policies, portability, protocols, remedies, selectors
+from control.insight import listeners, network_policies, portability, progress, protocols, remedies, selectors
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.dependencies import missing_service
@@ -33,6 +33,7 @@ from control.insight.formatting import (
 from control.insight.pods import why_pod
 from control.insight.remedies import set_field
 from control.insight.sockets import open_ports, port_problem
+from control.insight.workloads import why_starting, why_workload
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
@@ -60,6 +61,8 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
     if not service.spec.selector:
         return _explain_no_selector(service, cluster)
     pods, ready = selected_pods(service, cluster), ready_pods(service, cluster)
+    if not ready and (waiting := _explain_wait(service, pods, cluster)):
+        return waiting
     if not pods:
         return _explain_no_pods(service, cluster)
     checks.reasons += [
@@ -96,6 +99,23 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
     return checks.report(service, f"sends requests to {count(len(ready), 'pod')}")
 
 
+def _explain_wait(service: core.Service, pods: Sequence[core.Pod], cluster: ClusterView) -> pb.WhyResponse | None:
+    """The explanation of a Service without endpoints, if its pods are starting or being replaced; otherwise None."""
+    cause = ""
+    if alive := [pod for pod in pods if not meta.is_deleting(pod)]:
+        cause = why_starting(alive, cluster)
+    elif progress.announced_wait(service):
+        return progress.why_held(service)
+    elif (owner := progress.owner_behind(service, cluster)) is not None:
+        result = why_workload(owner, cluster)
+        cause = result.summary if result.is_progressing else ""
+    elif pods:
+        cause = why_starting(pods, cluster)
+    elif progress.is_new(service, cluster, progress.APPLY_S):
+        cause = "It has just been created."
+    return progress.report(service, f"has no endpoints at the moment. {cause}") if cause else None
+
+
 def check_backend(
     checks: Checklist,
     service: core.Service,
@@ -110,10 +130,12 @@ def check_backend(
     """
     result = why_service(service, cluster, port)
     checks.include(result)
+    if result.is_progressing:
+        checks.pending.append(f"is waiting for a backend. {result.summary.removesuffix('.')}")
     checks.reasons.append(because(f"{request.label}: {result.summary}", about=service))
     for pod in examined_pods(service, cluster)[:1]:
         portability.check_backend(checks, pod, cluster)
-    if send and port is not None and not result.is_problem:
+    if send and port is not None and not (result.is_problem or result.is_progressing):
         for index, pod in enumerate(examined_pods(service, cluster)):
             own = Checklist() if index else checks
             protocols.check_request(own, request, port, pod, cluster)
@@ -140,6 +162,8 @@ def _check_target_port(
             failures.append((pod, f"pod {name} has no port named {port.targetPort.strVal}"))
         elif protocol == "SCTP" or pod.spec.hostNetwork:
             checks.skip("target port", "it uses SCTP or the host's network")
+        elif progress.may_open_port(pod, cluster):
+            checks.pending.append(f"is waiting for pod {name}, which has just started, to listen on port {number}")
         elif problem := port_problem(pod, number, protocol, cluster):
             failures.append((pod, f"it forwards them to port {number}, but in pod {name} {problem}"))
         elif protocol != "TCP" and cluster.sockets(pod) is None:
@@ -195,6 +219,9 @@ def _check_load_balancer(checks: Checklist, service: core.Service, cluster: Clus
         checks.issues.append(Issue(f"{text}: the controller for the class {other} must assign one"))
         return
     warnings = [event for event in cluster.events(service) if event.type == "Warning"]
+    if progress.is_new(service, cluster) and not warnings:
+        checks.pending.append(text)
+        return
     checks.reasons += [
         because(f"{ago(event.lastTimestamp, cluster.now)}: {sentence(event.message)}") for event in warnings[-2:]
     ]
@@ -250,10 +277,8 @@ def _explain_no_pods(service: core.Service, cluster: ClusterView) -> pb.WhyRespo
     name, flag, selector = f"Service {service.metadata.name}", namespace_flag(service), dict(service.spec.selector)
     if "pods" in cluster.hidden:
         return build_response(service, f"{name} selects pods, which you may not list.", is_problem=False)
-    for plural in ("deployments", "statefulsets", "daemonsets", "replicationcontrollers"):
-        for owner in cluster.list(plural, service.metadata.namespace):
-            if from_labels(selector).matches(owner.spec.template.metadata.labels):
-                return build_response(service, f"{name} has no endpoints.", cause=owner)
+    if (owner := progress.owner_behind(service, cluster)) is not None:
+        return build_response(service, f"{name} has no endpoints.", cause=owner)
     pods = list(cluster.list("pods", service.metadata.namespace))
     steps = [(f"ctl get pods{flag} --show-labels", "compare the labels of the pods with the selector")]
     existing = {

@@ -13,9 +13,6 @@ from control.insight.configuration import mounted_files, variables
 from control.insight.formatting import Finding, namespace_flag
 from protos.k8s import core_v1_pb2 as core
 
-SHELLS = ("sh", "bash", "ash", "dash", "zsh")
-SHELL_FLAG = re.compile(r"-[a-z]*c")
-SHELL_OPERATORS = ("&&", "||", "|", ">", ">>", "2>&1", "&")
 SHELL_REFERENCE = re.compile(r"\$\{?([A-Z_][A-Z0-9_]*)")
 REFERENCE = re.compile(r"(?<!\$)\$\(([A-Z_][A-Z0-9_]*)\)")
 SERVICE_VARIABLE = re.compile(r"_(SERVICE_HOST|PORT)")
@@ -24,26 +21,8 @@ SERVICE_VARIABLE = re.compile(r"_(SERVICE_HOST|PORT)")
 
 def find(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Finding]:
     """The doubtful settings of one container. Each text is a complete clause."""
-    for check in (_command, _references, _values, _mounts, _proxy):
+    for check in (_references, _values, _mounts, _proxy):
         yield from check(pod, spec, cluster)
-
-
-def shell_script(spec: core.Container) -> list[str]:
-    """The words after ``sh -c`` in a container's command; none if it does not begin with a shell."""
-    words = [*spec.command, *spec.args]
-    start = next((index + 1 for index, word in enumerate(words) if SHELL_FLAG.fullmatch(word)), 0)
-    return words[start:] if start and basename(words[0]) in SHELLS else []
-
-
-def _command(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Finding]:
-    words, script = [*spec.command, *spec.args], shell_script(spec)
-    if len(script) > 1 and not re.search(r"\$\{?[0-9@*]", script[0]):
-        step = remedies.manifest(pod, cluster, "write the whole script as one item of the list")
-        yield f"the shell runs only the first item after -c, and ignores the other {len(script) - 1}", [step]
-    has_shell = any(basename(word) in SHELLS or SHELL_FLAG.fullmatch(word) for word in words)
-    if spec.command and not has_shell and (operator := next((word for word in words if word in SHELL_OPERATORS), "")):
-        step = remedies.manifest(pod, cluster, "run it with a shell: command: [sh, -c, 'THE WHOLE LINE']")
-        yield f"its program receives '{operator}' as an argument, because no shell runs its command", [step]
 
 
 def _references(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Finding]:

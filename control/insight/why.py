@@ -75,6 +75,7 @@ def explain_with_causes(
         next={step.command: step for link in reversed(chain) for step in link.next}.values(),
         nodes=first.nodes,
         is_problem=last.is_problem or builtin_kind(obj) != "Job",  # a job whose pod is merely starting is healthy
+        is_progressing=last.is_progressing and builtin_kind(obj) == "Job",
         cause=last.object,
         last_line=last.last_line,
         log_lines=last.log_lines,

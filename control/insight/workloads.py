@@ -11,7 +11,7 @@ from control.api.meta import ApiObject
 from control.api.printers.pods import status_of
 from control.api.storage import claims
 from control.controllers.workloads.deployment_plan import newest
-from control.insight import portability, remedies
+from control.insight import portability, progress, remedies
 from control.insight.admission import why_rejected
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
@@ -62,6 +62,8 @@ def count_ready(pods: Iterable[core.Pod]) -> int:
 def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet."""
     kind, pods = kind_name(owner), pods_of(owner, cluster)
+    if progress.announced_wait(owner):
+        return progress.why_held(owner)
     name, desired, ready_count = f"{kind} {owner.metadata.name}", desired_pods(owner), count_ready(pods)
     if "pods" in cluster.hidden or (kind == "Deployment" and "replicasets" in cluster.hidden):
         ready_count = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
@@ -93,10 +95,14 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
             "replace it with a pod of the current template",
         )
         return build_response(owner, text, [*reasons, because(result.summary, about=stale[0])], [step])
+    if starting := why_starting(unready, cluster):
+        return progress.report(owner, f"{text.removeprefix(name)} {starting}", reasons)
     if unready:
         return build_response(owner, text, reasons, steps, cause=_least_healthy_pod(unready))
     if desired == 0 and not pods:
         return build_response(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
+    if ready_count < desired and (wait := progress.awaited_by(owner, cluster)):
+        return progress.report(owner, f"is {wait} ({ready_count}/{desired} pods ready)", reasons)
     if ready_count < desired:
         reasons.append(because(f"It has {count(len(pods), 'pod')}; the controller has not created the others yet."))
         steps.append((f"ctl describe {object_arg(owner)}{namespace_flag(owner)}", "show its events"))
@@ -121,6 +127,15 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     _check_unused_claims(checks, owner, cluster)
     portability.check_workload(checks, owner, alive, cluster)
     return checks.report(owner, f"is ready ({ready_count}/{desired} pods)", steps)
+
+
+def why_starting(pods: Sequence[core.Pod], cluster: ClusterView) -> str:
+    """The state of one of these unready pods, if they are all starting normally; otherwise ""."""
+    oldest = sorted(pods, key=lambda pod: pod.metadata.creationTimestamp.seconds)[:EXAMINED_MAX]
+    examined = [_least_healthy_pod(pods), *oldest] if pods else []
+    if examined and all(why_pod(pod, cluster, None).is_progressing for pod in examined):
+        return why_pod(examined[0], cluster, None).summary
+    return ""
 
 
 def _outdated_pods(owner: Any, pods: Iterable[core.Pod]) -> list[core.Pod]:
@@ -206,16 +221,16 @@ def _rollout(deployment: apps.Deployment, cluster: ClusterView) -> Iterator[pb.R
     if deployment.spec.paused:
         yield because("Its rollout is paused: changes to the template take effect when it is resumed.")
     current = newest(deployment, cluster.of(deployment, "replicasets"))
-    if current is not None and (old := _old_pods(deployment, cluster)):
+    if deployment.spec.strategy.type != "Recreate" and current is not None and (old := _old_pods(deployment, cluster)):
         new = cluster.of(current, "pods")
         text = f"A rollout is in progress: {count(len(new), 'pod')} of the new template, {len(old)} of the old one."
         yield because(
             text, ["Old pods are removed as new ones become ready (maxUnavailable, maxSurge)."], about=current
         )
-    progress = meta.find_condition(deployment.status.conditions, "Progressing")
-    if progress is not None and progress.status == "False":
+    condition = meta.find_condition(deployment.status.conditions, "Progressing")
+    if condition is not None and condition.status == "False":
         text = "The rollout has made no progress for longer than its deadline (progressDeadlineSeconds)."
-        yield because(text, [sentence(progress.message)])
+        yield because(text, [sentence(condition.message)])
 
 
 def _unready_reasons(pods: Sequence[core.Pod]) -> Iterator[pb.Reason]:
@@ -248,6 +263,8 @@ def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
             detail = "You may not list its pods." if "pods" in cluster.hidden else "No failed pod is left to inspect."
             return build_response(job, f"{name} has failed. {detail}", notes, [show])
         return build_response(job, f"{name} has failed.", notes, cause=_least_healthy_pod(unready))
+    if progress.announced_wait(job):
+        return progress.why_held(job)
     if job.spec.suspend:
         step = (
             f"ctl patch {object_arg(job)}{namespace_flag(job)} {remedies.as_patch({'spec': {'suspend': False}})}",

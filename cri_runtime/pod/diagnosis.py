@@ -12,7 +12,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +27,7 @@ ENTRIES_MAX = 200
 """How many entries of a directory are compared with the volume on it."""
 HEADER_BYTES = 4096
 PT_INTERP = 3
+SHELLS = ("sh", "bash", "ash", "dash", "zsh")
 
 
 def diagnose(spec: Spec) -> dict[str, Any]:
@@ -73,7 +74,7 @@ def _program(spec: Spec) -> dict[str, Any]:
         path = os.path.normpath(os.path.join(process["cwd"], candidate))  # noqa: PTH118 - a path in the container
         if (fd := _open(spec, path)) >= 0:
             with Held(fd):
-                facts = _describe_file(spec, fd)
+                facts = _describe_file(spec, fd) | _describe_arguments(spec)
             return {
                 "name": _printable(name),
                 "path": _printable(path),
@@ -82,12 +83,31 @@ def _program(spec: Spec) -> dict[str, Any]:
     return {"name": _printable(name)}
 
 
+def _describe_arguments(spec: Spec) -> dict[str, Any]:
+    program, *arguments = spec["process"]["args"]
+    if arguments and Path(arguments[0]).name == Path(program).name:
+        return {"is_repeated": True}
+    options = list(takewhile(lambda word: word.startswith("-"), arguments))
+    if Path(program).name not in SHELLS or options == arguments or any(word.endswith("c") for word in options):
+        return {}
+    path = os.path.normpath(Path(spec["process"]["cwd"], arguments[len(options)]))
+    if (fd := _open(spec, path)) < 0:
+        return {}
+    with Held(fd):
+        is_crlf = stat.S_ISREG(os.fstat(fd).st_mode) and b"\r\n" in _read_header(fd)
+    return {"crlf_script": _printable(path)} if is_crlf else {}
+
+
+def _read_header(fd: int) -> bytes:
+    with Path(f"/proc/self/fd/{fd}").open("rb") as file:
+        return file.read(HEADER_BYTES)
+
+
 def _describe_file(spec: Spec, fd: int) -> dict[str, Any]:
     mode = os.fstat(fd).st_mode
     if not stat.S_ISREG(mode):
         return {}
-    with Path(f"/proc/self/fd/{fd}").open("rb") as file:
-        header = file.read(HEADER_BYTES)
+    header = _read_header(fd)
     format_, interpreter = "", b""
     if header.startswith(b"#!"):  # the kernel ends the name at a space or a tab, but not at a carriage return
         format_, interpreter = "script", header[2:].partition(b"\n")[0].replace(b"\t", b" ").strip(b" ").split(b" ")[0]

@@ -23,6 +23,8 @@ DENIED = re.compile(
     r"^(?!.*\b(bind|listen|connect|dial)\b).*(permission denied(?! (for|to) )|EACCES|AccessDenied)", re.I
 )
 """Sockets and databases deny permissions, too."""
+DATABASE_DENIED = re.compile(r"unable to open database file|readonly database", re.IGNORECASE)
+"""SQLite names neither the file nor the cause."""
 MISSING = re.compile(r"no such file|ENOENT|cannot find|not found|unable to access", re.IGNORECASE)
 PATH = re.compile(r"""(?:(?<=['"])|(?<=\s)(?=[\w.-]*[./]\w))[\w./-]{1,200}(?![\w./-])""", re.ASCII)
 """A word in quotes, or one with a slash or an extension."""
@@ -35,9 +37,16 @@ READ, WRITE, SEARCH = 4, 2, 1
 def explain(spec: Spec, stat_of: Stat) -> dict[str, Any]:
     """The ``denied_files`` and the ``misplaced_files`` of ``InspectResponse`` in protos/knarr/node.proto."""
     lines, process = _last_lines(spec.get("log_path", "")), spec["process"]
-    denied = [] if spec.get("userns") else [_denied(process, path, stat_of) for path in _paths(lines, DENIED)]
+    paths = _paths(lines, DENIED) + (_data_directories(spec) if any(map(DATABASE_DENIED.search, lines)) else [])
+    denied = [] if spec.get("userns") else [_denied(process, path, stat_of) for path in paths]
     misplaced = [_misplaced(process["cwd"], path, stat_of) for path in _paths(lines, MISSING)]
     return {"denied_files": [*filter(None, denied)], "misplaced_files": [*filter(None, misplaced)]}
+
+
+def _data_directories(spec: Spec) -> list[str]:
+    """Where a program probably keeps its data: in its writable volumes, or else in its working directory."""
+    volumes = [mount["target"] for mount in spec["mounts"] if not mount["readonly"] and Path(mount["source"]).is_dir()]
+    return [path for path in volumes if not path.startswith(UNKNOWN_CONTENT)][:PATHS_MAX] or [spec["process"]["cwd"]]
 
 
 def _last_lines(log_path: str) -> list[str]:

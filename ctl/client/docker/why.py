@@ -9,15 +9,18 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
+from google.protobuf.json_format import ParseDict
+
 from control.insight import docker
-from control.insight.docker import Container
-from control.insight.formatting import because, count
+from control.insight.docker_subject import Container
+from control.insight.formatting import because, count, is_noteworthy
 from ctl.client.docker.engine import Client, path_of
 from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.streams import has_single_id
 from ctl.lib.errors import CtlError
 from knarr import single_id
 from protos.knarr import insight_pb2 as pb
+from protos.knarr.node_pb2 import InspectResponse
 
 CONTAINERS_MAX = 200
 LOG_LINES = 50
@@ -50,7 +53,7 @@ def overview(engine: Client, with_finished: bool = True) -> pb.WhyResponse:
         if with_finished or item.state["Running"] or item.state["Restarting"] or item.label("oneoff") == "False"
     ]
     problems = [result for result in results if result.is_problem]
-    notes = [because(result.summary) for result in results if result.observations and not result.is_problem]
+    notes = [because(result.summary) for result in results if is_noteworthy(result)]
     for problem in problems:
         del problem.reasons[:], problem.log_lines[:]
     text = f"{count(len(problems), 'container')} {'needs' if len(problems) == 1 else 'need'} attention."
@@ -85,9 +88,22 @@ def _explain(engine: Client, container: Container, containers: Sequence[Containe
     with suppress(DaemonError):  # the name was removed
         current = engine.get(f"/images/{details['Config']['Image']}/json")["Id"]
         container = replace(container, is_image_replaced=current != details["Image"])
-    if single_id.has_id_failure(container.log):
-        container = replace(container, has_single_id=has_single_id(engine))
+    with suppress(DaemonError):  # the image was removed
+        container = replace(container, image_config=engine.get(f"/images/{details['Image']}/json")["Config"] or {})
+    container = replace(container, facts=_diagnose(engine, container))
     return docker.why(container, [other for other in containers if other.details["Id"] != details["Id"]])
+
+
+def _diagnose(engine: Client, container: Container) -> InspectResponse | None:
+    """The facts about a container's files; None if the engine is not knarr's, or the container is being replaced."""
+    try:
+        diagnosis = engine.get(f"/knarr{path_of(container.details['Id'])}/diagnosis")
+    except DaemonError:
+        return None
+    facts = ParseDict(diagnosis, InspectResponse(has_files=bool(diagnosis)), ignore_unknown_fields=True)
+    if single_id.has_id_failure(container.log) and has_single_id(engine):
+        facts.user_ids = 1
+    return facts
 
 
 def _read_sockets(container: Container) -> list[tuple[str, int]] | None:

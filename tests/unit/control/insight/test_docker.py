@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.insight.docker import Container, why
+from control.insight.docker import why
+from control.insight.docker_subject import Container
 
 FAILED = {"Status": "exited", "ExitCode": 1}
 

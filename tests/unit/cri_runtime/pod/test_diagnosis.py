@@ -25,7 +25,7 @@ def spec(tmp_path: Path) -> Any:
     return {
         "lower": [str(tmp_path / "top"), str(tmp_path / "base")],
         "mounts": [{"source": str(tmp_path / "volume"), "target": "/app"}],
-        "process": {"args": ["sh"], "env": ["PATH=/bin"], "cwd": "/srv"},
+        "process": {"args": ["sh"], "env": ["PATH=/bin"], "cwd": "/srv", "uid": 0},
     }
 
 

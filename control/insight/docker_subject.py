@@ -1,0 +1,171 @@
+"""A Docker container, as the Engine API reports it and as the shared checks see it. Pure."""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from shlex import quote
+from typing import Any
+
+from control.insight.formatting import Finding, Step
+from control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr.node_pb2 import DeniedFile, InspectResponse
+
+COMPOSE = "com.docker.compose"
+TMPFS = "a tmpfs"
+
+
+@dataclass(frozen=True)
+class Container:
+    """``details`` is the response to ``GET /containers/ID/json``."""
+
+    details: Mapping[str, Any]
+    log: Sequence[str] = ()
+    sockets: Sequence[tuple[str, int]] | None = None
+    """The addresses and TCP ports that it listens on; None if they are not known."""
+    uptime_s: float = 0
+    is_image_replaced: bool = False
+    facts: InspectResponse | None = None
+    """What the runtime has found out about its files."""
+    image_config: Mapping[str, Any] = field(default_factory=dict)
+    """The field ``Config`` of its image."""
+
+    @property
+    def name(self) -> str:
+        """The name, without the API's leading slash."""
+        return str(self.details["Name"]).removeprefix("/")
+
+    @property
+    def state(self) -> Mapping[str, Any]:
+        """The field ``State``."""
+        return dict(self.details["State"])
+
+    @property
+    def is_running(self) -> bool:
+        """Whether its program runs now."""
+        return bool(self.state["Status"] == "running")
+
+    @property
+    def networks(self) -> Mapping[str, Any]:
+        """Its endpoints, by the name of the network."""
+        return dict(self.details["NetworkSettings"].get("Networks") or {})
+
+    @property
+    def published(self) -> list[tuple[int, int]]:
+        """Its published TCP ports, each as that of the host (0 if it is random) and that of the container."""
+        bindings = self.details["HostConfig"].get("PortBindings") or {}
+        ports = [(int(port[:-4]), items or ()) for port, items in bindings.items() if re.fullmatch(r"\d+/tcp", port)]
+        return [
+            (int(host) if (host := item["HostPort"]).isdecimal() else 0, port) for port, all_ in ports for item in all_
+        ]
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """Its variables, including those of the image."""
+        return dict(item.partition("=")[::2] for item in self.details["Config"].get("Env") or ())
+
+    def label(self, name: str) -> str:
+        """The value of one of Compose's labels, such as ``project``."""
+        return str((self.details["Config"].get("Labels") or {}).get(f"{COMPOSE}.{name}", ""))
+
+    def has_name(self, host: str) -> bool:
+        """Whether this is its name, or an alias in one of its networks."""
+        aliases = [alias for endpoint in self.networks.values() for alias in endpoint.get("Aliases") or ()]
+        return host in (name.lower() for name in (self.name, self.label("service"), *aliases))
+
+    def step(self, verb: str, purpose: str) -> Step:
+        """The step ``ctl container VERB NAME``."""
+        return f"ctl container {verb} {quote(self.name)}", purpose
+
+    def edit(self, change: str) -> Step:
+        """The step for a change that requires a new container."""
+        if self.label("service"):
+            return (
+                f"ctl compose up -d {quote(self.label('service'))}",
+                f"in the project's directory, after you {change}",
+            )
+        return self.step("inspect", f"show its settings; {change}, and create it again")
+
+
+class DockerSubject(Subject):
+    """A container among the ``others`` of its engine."""
+
+    def __init__(self, container: Container, others: Sequence[Container] = ()) -> None:
+        self._container, self._others, self.spec = container, others, _to_spec(container)
+
+    def facts(self) -> InspectResponse | None:
+        return self._container.facts
+
+    def mounts(self) -> list[Mount]:
+        return _mounts(self._container)
+
+    def variables(self) -> dict[str, str]:
+        return self._container.environment
+
+    def shm_bytes(self) -> int:
+        return int(self._container.details["HostConfig"].get("ShmSize") or DEFAULT_SHM_BYTES)
+
+    def volume_sharing(self) -> Finding | None:
+        own = {mount.label for mount in self.mounts() if not mount.is_read_only} - {TMPFS}
+        for other in self._others:
+            if other.is_running and (shared := own & {mount.label for mount in _mounts(other)}):
+                step = self.edit("give each container its own volume")
+                return f"container {other.name} also uses {min(shared)}", [step]
+        return None
+
+    def wrong_architecture(self) -> Finding:
+        text = f"its program in image {self.spec.image} does not match the architecture of this host"
+        return text, [self.build("build it for this host's platform")]
+
+    def term(self, pod: str, docker: str) -> str:
+        return docker
+
+    def edit(self, change: str) -> Step:
+        return self._container.edit(change)
+
+    def patch(self, fields: dict[str, object], change: str) -> Step:
+        return self.edit(change)
+
+    def build(self, change: str, flags: str = "") -> Step:
+        if service := self._container.label("service"):
+            return f"ctl compose up -d --build {quote(service)}", self.edit(change)[1]
+        return super().build(change, flags)
+
+    def add_scratch_space(self, path: str) -> Step:
+        return self.edit("raise its shm_size" if path == "/dev/shm" else f"mount a tmpfs on {path}")
+
+    def grant(self, file: DeniedFile, mount: Mount) -> Step:
+        return self.edit(f"run it as user {file.owner}, or change the owner or the mode in {mount.label}")
+
+
+def _to_spec(container: Container) -> core.Container:
+    """As in a pod, ``env`` has only the variables that do not come from the image."""
+    details, inherited = container.details, container.image_config.get("Env") or ()
+    config, host = details["Config"], details["HostConfig"]
+    return core.Container(
+        name=container.name,
+        image=config["Image"],
+        command=[details["Path"], *(details.get("Args") or ())],
+        workingDir=config.get("WorkingDir"),
+        env=[
+            core.EnvVar(name=name, value=value)
+            for name, value in container.environment.items()
+            if f"{name}={value}" not in inherited
+        ],
+        securityContext=core.SecurityContext(
+            privileged=host.get("Privileged"),
+            readOnlyRootFilesystem=host.get("ReadonlyRootfs"),
+            capabilities=core.Capabilities(add=host.get("CapAdd"), drop=host.get("CapDrop")),
+        ),
+    )
+
+
+def _mounts(container: Container) -> list[Mount]:
+    mounts = [Mount(path.rstrip("/"), TMPFS) for path in container.details["HostConfig"].get("Tmpfs") or ()]
+    for mount in container.details.get("Mounts") or ():
+        source = mount["Source"] if mount["Type"] == "bind" else ""
+        label = {"bind": f"the bind mount of {source}", "tmpfs": TMPFS}.get(
+            mount["Type"], f"volume {mount.get('Name')}"
+        )
+        mounts.append(Mount(mount["Destination"].rstrip("/"), label, not mount["RW"], source))
+    return mounts

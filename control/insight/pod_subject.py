@@ -1,0 +1,103 @@
+"""A container of a pod, as the shared checks see it. Pure."""
+
+from posixpath import basename
+from shlex import quote
+from typing import TYPE_CHECKING
+
+from control.api.storage import claims
+from control.insight import configuration, portability, remedies
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import Finding, Step
+from control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
+from protos.k8s import core_v1_pb2 as core
+
+if TYPE_CHECKING:
+    from protos.knarr.node_pb2 import DeniedFile, InspectResponse
+
+READ_ONLY_SOURCES = ("configMap", "secret", "downwardAPI", "projected")
+GROUP_OWNED_SOURCES = (*READ_ONLY_SOURCES, "emptyDir")
+"""The volumes to which ``fsGroup`` always applies."""
+
+
+class PodSubject(Subject):
+    """The container ``name`` of a pod. Changes target the workload that owns the pod."""
+
+    def __init__(self, pod: core.Pod, name: str, cluster: ClusterView) -> None:
+        self.pod, self.spec, self.cluster = pod, remedies.container_named(pod, name), cluster
+
+    def facts(self) -> "InspectResponse | None":
+        return self.cluster.container(self.pod, self.spec.name)
+
+    def mounts(self) -> list[Mount]:
+        return list(self._sources())
+
+    def _sources(self) -> dict[Mount, core.VolumeSource]:
+        volumes, sources = {volume.name: volume.volumeSource for volume in self.pod.spec.volumes}, {}
+        for mount in self.spec.volumeMounts:
+            source = volumes.get(mount.name, core.VolumeSource())
+            is_read_only = mount.readOnly or any(map(source.HasField, READ_ONLY_SOURCES))
+            host_path = source.hostPath.path and f"{source.hostPath.path}/{mount.subPath}".removesuffix("/")
+            sources[Mount(mount.mountPath.rstrip("/"), f"volume {mount.name}", is_read_only, host_path)] = source
+        return sources
+
+    def configuration_files(self) -> set[str]:
+        return configuration.mounted_files(self.pod, self.spec, self.cluster)
+
+    def variables(self) -> dict[str, str | None]:
+        settings = configuration.variables(self.pod, self.spec, self.cluster)
+        values = {name: setting.value.decode(errors="replace") for name, setting in settings.items()}
+        return {**{variable.name: None for variable in self.spec.env}, **values}
+
+    def user(self) -> int:
+        context = self.spec.securityContext
+        user = context.runAsUser if context.HasField("runAsUser") else self.pod.spec.securityContext.runAsUser
+        return user or super().user()
+
+    def shm_bytes(self) -> int:
+        return DEFAULT_SHM_BYTES
+
+    def volume_sharing(self) -> Finding | None:
+        pod, owner = self.pod, remedies.top_owner(self.pod, self.cluster)
+        for other in self.cluster.visible("pods", pod.metadata.namespace) or ():
+            shared = sorted(set(claims.used_by(pod)) & set(claims.used_by(other)))
+            if shared and other.metadata.name != pod.metadata.name and other.status.phase == "Running":
+                step = self.edit("give each pod its own claim, as a StatefulSet does")
+                if portability.surges(owner) and owner.spec.replicas == 1:
+                    step = portability.recreate(owner)
+                return f"pod {other.metadata.name} also uses claim {shared[0]}", [step]
+        return None
+
+    def wrong_architecture(self) -> Finding:
+        node = self.cluster.get("nodes", self.pod.spec.nodeName)
+        architecture = node.status.nodeInfo.architecture if node is not None else ""
+        text = f"image {self.spec.image} does not match the architecture of node {self.pod.spec.nodeName}"
+        build = self.build("build it for the node", " --platform " + quote(f"linux/{architecture or 'ARCHITECTURE'}"))
+        return text + (f" ({architecture})" if architecture else ""), [build, self.set_image("or use another image")]
+
+    def term(self, pod: str, docker: str) -> str:
+        return pod
+
+    def edit(self, change: str) -> Step:
+        return remedies.manifest(self.pod, self.cluster, change)
+
+    def patch(self, fields: dict[str, object], change: str) -> Step:
+        return remedies.patch_container(self.pod, self.cluster, self.spec.name, fields, change)
+
+    def set_image(self, purpose: str) -> Step:
+        """The step that changes the container's image."""
+        return remedies.change(self.pod, self.cluster, "set image", f"{self.spec.name}=IMAGE", purpose)
+
+    def add_scratch_space(self, path: str) -> Step:
+        name = f"scratch-{basename(path)}"
+        group = "initContainers" if remedies.is_init(self.pod, self.spec.name) else "containers"
+        fields = {
+            "volumes": [{"name": name, "emptyDir": {"medium": "Memory"} if path == "/dev/shm" else {}}],
+            group: [{"name": self.spec.name, "volumeMounts": [{"name": name, "mountPath": path}]}],
+        }
+        return remedies.patch(self.pod, self.cluster, fields, f"mount an emptyDir volume on {path}")
+
+    def grant(self, file: "DeniedFile", mount: Mount) -> Step:
+        if any(map(self._sources()[mount].HasField, GROUP_OWNED_SOURCES)):
+            fields = {"securityContext": {"fsGroup": file.user}}
+            return remedies.patch(self.pod, self.cluster, fields, "give the user's group access")
+        return self.edit(f"change the owner of {mount.label} with fsGroup or an init container")

@@ -1,0 +1,4 @@
+"""The checks that apply to any container, whether it belongs to a pod or to the Docker engine. Pure.
+
+Each check examines a ``Subject``, which ``pod_subject.py`` and ``docker_subject.py`` implement.
+"""

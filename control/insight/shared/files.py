@@ -1,0 +1,213 @@
+"""Explains errors about files with a container's mounts, and with what the runtime has found out about them. Pure."""
+
+import re
+from collections.abc import Iterator, Sequence
+from posixpath import basename, dirname
+
+from control.insight.checklist import Checklist
+from control.insight.formatting import Finding, amount, because, join_names
+from control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
+from knarr import single_id
+
+ABSOLUTE_PATH = re.compile(r"(?<![\w.])/[\w./-]+")
+MISSING = "no such file|not found|not exist|ENOENT"
+MAY_BE_MISSING = "no such|not found|cannot find|can.?t open|no module|not exist|ENOENT|could not"
+NOT_A_FILE = "is a directory|EISDIR|not a (regular )?file|can.t find '__main__'"
+TEMPORARY = r"te?mp(orary)?[ _]?(dir|file|folder)|mk[sd]temp|/tmp\b"
+LOCKED = r"\b(f?lock|locked)\b|already running|postmaster\.pid"
+DEPENDENCY_ERRORS = {
+    "node_modules": r"cannot find (module|package) .[\w@]|sh: (\d+: )?[\w-]+: not found",
+    "vendor": "no module named|autoload|could not find.* gem",
+    **dict.fromkeys((".venv", "venv", "site-packages"), "no module named"),
+}
+"""The directories of installed packages, each with the errors that its absence causes without naming it."""
+FILE_NAME = re.compile(r"(\.(ya?ml|json|toml|ini|co?nf|cfg|env|xml|properties|sql|sh|py|pem|crt|key|txt)|[a-z]file)$")
+"""The names that are hardly ever those of a directory."""
+
+
+def matching(log: Sequence[str], *patterns: str) -> list[str]:
+    """The lines that match all patterns, ignoring case."""
+    return [line for line in log if all(re.search(pattern, line, re.IGNORECASE) for pattern in patterns)]
+
+
+def check_mounts(checks: Checklist, subject: Subject) -> None:
+    """Add a reason for each mount that hides files of the image. That may be intended."""
+    labels = {mount.path: mount.label for mount in subject.mounts()}
+    facts = subject.facts() if labels else None
+    if facts is None or not facts.has_files:
+        return
+    checks.checked.append("mounts")
+    for hidden in facts.hidden_files:
+        if label := labels.get(hidden.mount_path):
+            text = f"In {hidden.mount_path}, {label} hides files of the image: {join_names(hidden.names)}."
+            checks.reasons.append(because(text))
+
+
+def hidden_file(subject: Subject, errors: Sequence[str]) -> Finding | None:
+    """The mount that hides a file of the image, if one of the error messages names that file."""
+    facts = subject.facts() if errors else None
+    for hidden in facts.hidden_files if facts is not None else ():
+        directory, mount = hidden.mount_path, subject.mount_of(hidden.mount_path)
+        for name in hidden.names:
+            lacks_packages = name in DEPENDENCY_ERRORS and matching(errors, DEPENDENCY_ERRORS[name])
+            if lacks_packages or matching(errors, _mention_of(directory, name)):
+                path, label = f"{directory}/{name}", mount.label if mount else "a volume"
+                other = subject.term("single files with subPath", f"keep a directory with an anonymous volume: {path}")
+                step = subject.edit(f"mount it on another directory, or {other}")
+                return f"{label}, mounted on {directory}, hides {path} of the image", [step]
+    return None
+
+
+def _mention_of(directory: str, name: str) -> str:
+    """The pattern of an error about an entry of a directory. A module is named without its extension, in quotes."""
+    path, module = re.escape(f"{directory}/{name}"), re.escape(name.partition(".")[0] or name)
+    file = rf"{path}|(?<![\w./-])(\./)?{re.escape(name)}" if "." in name else rf"{path}|\./{re.escape(name)}"
+    return rf"({file})(?![\w.-])|[\"'](\./)?{module}[\"'.]"
+
+
+def doubtful_mounts(subject: Subject) -> Iterator[Finding]:
+    """The empty directories of the host that are mounted where a file seems to be meant."""
+    named_as_files = [mount for mount in subject.mounts() if mount.host_path and FILE_NAME.search(mount.path)]
+    return (_not_a_file(subject, mount) for mount in named_as_files if _is_empty_directory(subject, mount))
+
+
+def _is_empty_directory(subject: Subject, mount: Mount) -> bool:
+    facts = subject.facts()
+    return facts is not None and any(item.is_empty for item in facts.mount_sources if item.mount_path == mount.path)
+
+
+def _not_a_file(subject: Subject, mount: Mount) -> Finding:
+    text = f"{mount.path} is not a file, because {mount.label} is an empty directory"
+    if not mount.host_path:
+        return text, [subject.edit("mount the volume on the directory that contains the file")]
+    step = subject.edit(f"replace the directory {mount.host_path} with the file, or correct that path")
+    return f"{text}: a path that does not exist on the host is created as one", [step]
+
+
+def directory_for_file(subject: Subject, errors: Sequence[str]) -> Finding | None:
+    """The empty directory that is mounted in place of the file that one of the error messages is about."""
+    for mount in subject.mounts() if errors else ():
+        is_named = matching(errors, rf"(?<![\w.-]){re.escape(basename(mount.path))}(?![\w./-])")
+        # An error of read(2) has no path.
+        if (is_named or FILE_NAME.search(mount.path)) and _is_empty_directory(subject, mount):
+            return _not_a_file(subject, mount)
+    return None
+
+
+def _unexpected_directory(subject: Subject, log: Sequence[str]) -> Finding | None:
+    return directory_for_file(subject, matching(log, NOT_A_FILE))
+
+
+def _missing_file(subject: Subject, log: Sequence[str]) -> Finding | None:
+    paths = [path for line in matching(log, MISSING) for path in ABSOLUTE_PATH.findall(line)]
+    return (
+        hidden_file(subject, matching(log, MAY_BE_MISSING))
+        or _wrong_working_directory(subject, log)
+        or _mounted_elsewhere(subject, paths)
+        or _empty_host_directory(subject, paths)
+    )
+
+
+def _wrong_working_directory(subject: Subject, log: Sequence[str]) -> Finding | None:
+    facts = subject.facts()
+    for file in facts.misplaced_files if facts is not None else ():
+        if any(file.name in line for line in log):
+            step = subject.patch({"workingDir": file.directory}, f"set its working directory to {file.directory}")
+            return f"{file.name} is in {file.directory}, not in its working directory {file.working_dir}", [step]
+    return None
+
+
+def _mounted_files(subject: Subject) -> list[str]:
+    facts, own = subject.facts(), {mount.path for mount in subject.mounts() if mount.host_path}
+    single = {item.mount_path for item in facts.mount_sources if not item.is_directory} if facts is not None else set()
+    return sorted({*subject.configuration_files(), *(single & own)})
+
+
+def _mounted_elsewhere(subject: Subject, missing: Sequence[str]) -> Finding | None:
+    files = _mounted_files(subject) if missing else []
+    for path in (path for path in missing if path not in files):
+        neighbors = [file for file in files if dirname(file) == dirname(path)]
+        if candidates := [file for file in files if basename(file) == basename(path)] or neighbors:
+            setting = subject.term("the mountPath and the key", "the mount's target")
+            step = subject.edit(f"make {setting} match the path that it reads")
+            return f"it looks for {path}, but its volumes provide {join_names(candidates)}", [step]
+    return None
+
+
+def _empty_host_directory(subject: Subject, missing: Sequence[str]) -> Finding | None:
+    for path in missing:
+        if (mount := subject.mount_of(path)) and mount.host_path and _is_empty_directory(subject, mount):
+            step = subject.edit(f"correct the path {mount.host_path}, or put the files there")
+            return f"it looks for {path}, but {mount.label}, mounted on {mount.path}, is an empty directory", [step]
+    return None
+
+
+def _single_id(subject: Subject, log: Sequence[str]) -> Finding | None:
+    """The limit of a rootless node, if the log reports that a change of a user or an owner has failed."""
+    facts = subject.facts() if single_id.has_id_failure(log) else None
+    if facts is None or facts.user_ids != 1:
+        return None
+    change = "start it as a user other than root, so that the program does not try to become one"
+    step = subject.patch({"securityContext": {"runAsUser": 1000}}, change)
+    text = f"it cannot change its user or a file's owner: its node {single_id.CAUSE}"
+    return text, [step, ("ctl doctor", "show how to get subordinate IDs")]
+
+
+def _denied_file(subject: Subject, log: Sequence[str]) -> Finding | None:
+    facts = subject.facts() if matching(log, "denied|EACCES|unable to open database file|readonly database") else None
+    if facts is None or not facts.denied_files:
+        return None
+    file = facts.denied_files[0]
+    text = f"it runs as user {file.user}, which may not {file.action} {file.path} "
+    text += f"(owner {file.owner}:{file.group}, mode {file.mode:04o})"
+    if mount := subject.mount_of(file.path):
+        return text, [subject.grant(file, mount)]
+    setting = subject.term("runAsUser", "user")
+    return text, [subject.edit(f"check its {setting}, or let the Dockerfile give {file.path} to that user")]
+
+
+def _read_only_root(subject: Subject) -> str:
+    """The clause for a read-only root filesystem; "" if it is writable."""
+    clause = subject.term("it sets readOnlyRootFilesystem", "its root filesystem is read-only")
+    return clause if subject.spec.securityContext.readOnlyRootFilesystem else ""
+
+
+def _read_only(subject: Subject, log: Sequence[str]) -> Finding | None:
+    scratch = f"mount {subject.term('an emptyDir volume', 'a tmpfs')} on the directory that it writes to"
+    for line in matching(log, "read-only file system"):
+        path = (ABSOLUTE_PATH.findall(line) or [subject.spec.workingDir or "its files"])[-1]
+        mount = subject.mount_of(path)
+        if mount is None and _read_only_root(subject) and not path.startswith(("/proc", "/sys")):
+            return f"it cannot write {path}, because {_read_only_root(subject)}", [subject.edit(scratch)]
+        if mount is not None and mount.is_read_only:
+            step = subject.edit(subject.term(scratch, "remove 'ro' from the mount"))
+            return f"it cannot write {path}, because {mount.label} is read-only", [step]
+    return None
+
+
+def _no_temporary_directory(subject: Subject, log: Sequence[str]) -> Finding | None:
+    cause = _read_only_root(subject)
+    if not cause or subject.mount_of("/tmp") or not matching(log, TEMPORARY, r"error|fail|\bno\b|not\b|n.t |unable"):
+        return None
+    return f"it has no writable temporary directory, because {cause}", [subject.add_scratch_space("/tmp")]
+
+
+def _shared_memory(subject: Subject, log: Sequence[str]) -> Finding | None:
+    errors = matching(log, "no space|insufficient|bus error|resize", r"\bshm\b|shared memory")
+    if not errors or subject.mount_of("/dev/shm"):
+        return None
+    size = subject.shm_bytes()
+    text = f"it needs more shared memory than the {amount('memory', size)} that /dev/shm has"
+    return text + (" by default" if size == DEFAULT_SHM_BYTES else ""), [subject.add_scratch_space("/dev/shm")]
+
+
+def _locked_volume(subject: Subject, log: Sequence[str]) -> Finding | None:
+    errors = matching(log, LOCKED, "another|is locked|unable|unavailable|fail|not ")
+    sharing = subject.volume_sharing() if errors else None
+    return (f"its log reports a lock, and {sharing[0]}", sharing[1]) if sharing else None
+
+
+CHECKS = (
+    *(_single_id, _unexpected_directory, _missing_file, _denied_file, _read_only, _no_temporary_directory),
+    *(_shared_memory, _locked_volume),
+)
