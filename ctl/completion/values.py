@@ -167,7 +167,7 @@ def pods(cursor: Cursor) -> Iterator[Candidate]:
 
 def containers(cursor: Cursor) -> Iterator[Candidate]:
     """The containers of the typed pod; those of all pods if there is none."""
-    from ctl.verbs.common.pods import container_names
+    from ctl.client.objects.pods import container_names
 
     word = (cursor.arguments or [""])[-1 if cursor.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
     pods = _objects(cursor, "pods")

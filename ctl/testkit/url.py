@@ -22,12 +22,13 @@ from control.client import Client, errors
 from ctl.client.command import run_in_loop
 from ctl.client.context import Context
 from ctl.client.objects.discovery import KindDiscovery
+from ctl.client.objects.forwarding import find_port
+from ctl.client.objects.pods import pods_of
 from ctl.client.objects.resources import one_object
 from ctl.client.urls.lookup import object_urls
 from ctl.client.urls.model import scheme_of
 from ctl.lib.errors import CtlError, report
-from ctl.verbs.common.pods import pods_of
-from ctl.verbs.containers.port_forward import find_port, serve_connection
+from ctl.verbs.containers.port_forward import serve_connection
 from ctl.verbs.read.readiness import Progress, State, Verdict, check_pod
 from knarr.rpc.blocking_client import run_blocking
 from protos.k8s import core_v1_pb2 as core

@@ -3,10 +3,10 @@
 from control.client import Client
 from ctl.client.command import cluster_command
 from ctl.client.context import Context
+from ctl.client.objects.pods import container_of, resolve_pod
 from ctl.lib.console.streams import attach_to
 from ctl.lib.errors import Failure
 from ctl.lib.parsing import cli
-from ctl.verbs.common.pods import container_of, resolve_pod
 
 
 @cluster_command(in_loop=True)

@@ -11,10 +11,10 @@ from typing import BinaryIO, NamedTuple
 from control.client import Client, errors
 from ctl.client.command import cluster_command
 from ctl.client.context import Context
+from ctl.client.objects.pods import container_of, resolve_pod
 from ctl.lib.console.streams import exec_with_files
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from ctl.verbs.common.pods import container_of, resolve_pod
 from knarr.linux.archives import BadArchive, unpack_into
 from protos.k8s import core_v1_pb2 as core
 

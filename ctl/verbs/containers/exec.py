@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from control.client import Client
 from ctl.client.command import cluster_command
 from ctl.client.context import Context
+from ctl.client.objects.pods import container_of, resolve_pod
 from ctl.lib.console.streams import exec_in
 from ctl.lib.errors import CtlError, Failure
 from ctl.lib.parsing import cli
-from ctl.verbs.common.pods import container_of, resolve_pod
 
 
 @cluster_command("exec", in_loop=True)

@@ -9,13 +9,13 @@ from control.client import Client, errors
 from control.commands.listing import list_all
 from ctl.client.command import run_in_loop
 from ctl.client.context import Context
+from ctl.client.objects.pods import container_names, container_of, pods_of, resolve_pod
 from ctl.client.objects.resources import one_object
 from ctl.lib.console.terminal import write_all
 from ctl.lib.errors import CtlError, explain
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.durations import parse_duration
 from ctl.lib.parsing.flags import refuse_with, warn_ignored
-from ctl.verbs.common.pods import container_names, container_of, pods_of, resolve_pod
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 

@@ -13,16 +13,12 @@ import grpc
 from control.client import Client, errors
 from ctl.client.command import cluster_command
 from ctl.client.context import Context
+from ctl.client.objects.forwarding import find_port, service_of, splice
 from ctl.client.objects.generators import check_port
-from ctl.client.objects.resources import one_object
+from ctl.client.objects.pods import resolve_pod
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from ctl.verbs.common.pods import resolve_pod
-from knarr.tasks import cancel_and_wait
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2 as stream
 
-CHUNK_BYTES = 32 << 10
 LOOPBACK = ("127.0.0.1", "::1")
 
 
@@ -67,7 +63,7 @@ async def port_forward(
     namespace = context.current_namespace()
     forwards = [parse_forward(text) for text in ports]
     # Report invalid names and ports now, not at the first connection.
-    pod, service = await resolve_pod(client, name, namespace), await _service(client, name, namespace)
+    pod, service = await resolve_pod(client, name, namespace), await service_of(client, name, namespace)
     async with asyncio.TaskGroup() as tasks:
         for forward in forwards:
             port, target = find_port(forward.remote, pod, service)
@@ -111,8 +107,8 @@ async def serve_connection(
     cli.echo(f"Handling connection for {writer.get_extra_info('sockname')[1]}")
     try:
         pod = await resolve_pod(client, name, namespace)
-        _, target = find_port(port, pod, await _service(client, name, namespace))
-        await _splice(client.port_forward(), pod, target, reader, writer)
+        _, target = find_port(port, pod, await service_of(client, name, namespace))
+        await splice(client.port_forward(), pod, target, reader, writer)
     except grpc.aio.AioRpcError as err:
         cli.echo(f"error forwarding port {port}: {err.details()}", err=True)
     except (OSError, CtlError, errors.ApiError, asyncio.InvalidStateError) as err:
@@ -121,60 +117,3 @@ async def serve_connection(
         pass
     finally:
         writer.close()
-
-
-async def _service(client: Client, name: str, namespace: str) -> core.Service | None:
-    """The service ``name``; None if it names another kind."""
-    kind, object_name = one_object([name], default="pods")
-    return await client.get(core.Service, object_name, namespace=namespace) if kind.native == "Service" else None
-
-
-def find_port(requested: int | str, pod: core.Pod, service: core.Service | None) -> tuple[int, int]:
-    """The number of the port ``requested``, and the pod's port behind it, which may differ for a service.
-
-    Raises CtlError if there is none.
-    """
-    if service is None:
-        port = requested if isinstance(requested, int) else _find_named_port(pod, requested)
-        if port is None:
-            raise CtlError(f"Pod '{pod.metadata.name}' does not have a named port '{requested}'")
-        return port, port
-    for entry in service.spec.ports:
-        if requested in (entry.port, entry.name):
-            by_name = (
-                _find_named_port(pod, entry.targetPort.strVal)
-                if entry.targetPort.type == 1
-                else entry.targetPort.intVal
-            )
-            return entry.port, by_name or entry.port
-    raise CtlError(f"Service {service.metadata.name} does not have a service port {requested}")
-
-
-def _find_named_port(pod: core.Pod, name: str) -> int | None:
-    ports = (port for container in pod.spec.containers for port in container.ports)
-    return next((port.containerPort for port in ports if port.name == name), None)
-
-
-async def _splice(
-    call: grpc.aio.StreamStreamCall,
-    pod: core.Pod,
-    port: int,
-    reader: asyncio.StreamReader,
-    writer: asyncio.StreamWriter,
-) -> None:
-    start = stream.PortForwardStart(namespace=pod.metadata.namespace, pod=pod.metadata.name, port=port)
-    await call.write(stream.PortForwardRequest(start=start))
-    upload = asyncio.create_task(_upload(call, reader))
-    try:
-        async for message in call:
-            writer.write(message.data)
-            await writer.drain()
-    finally:
-        await cancel_and_wait(upload)
-        call.cancel()
-
-
-async def _upload(call: grpc.aio.StreamStreamCall, reader: asyncio.StreamReader) -> None:
-    while data := await reader.read(CHUNK_BYTES):
-        await call.write(stream.PortForwardRequest(data=data))
-    await call.write(stream.PortForwardRequest(closed=True))

@@ -15,10 +15,10 @@ from ctl.client.config import NoCluster
 from ctl.client.context import Context
 from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
 from ctl.client.objects.explanations import explain_object
+from ctl.client.objects.pods import WORKLOADS, resolve_object
 from ctl.client.objects.resources import full_name, parse_requests
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from ctl.verbs.common.pods import WORKLOADS, resolve_object
 from ctl.verbs.insight.history import reference, url_line
 from knarr.rpc.blocking_client import run_blocking
 from protos.knarr import insight_pb2 as pb

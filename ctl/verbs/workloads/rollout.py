@@ -15,13 +15,13 @@ from control.commands.messages import format_name
 from ctl.client.command import cluster_command, dry_run, output, resolve_files
 from ctl.client.context import Context
 from ctl.client.objects.output import format_objects, parse_output
+from ctl.client.objects.pods import selector_text
 from ctl.client.objects.targets import Selection, find_targets, selection
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.durations import parse_duration
 from ctl.lib.printing import tabwriter
 from ctl.verbs.common.bulk_write import write_each
-from ctl.verbs.common.pods import selector_text
 from ctl.verbs.common.rollout_status import REVISION, progress
 from protos.k8s import core_v1_pb2 as core
 

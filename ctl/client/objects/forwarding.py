@@ -1,0 +1,72 @@
+"""Finds the port of a pod, and forwards a connection to it."""
+
+import asyncio
+
+import grpc
+
+from control.client import Client
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from knarr.tasks import cancel_and_wait
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import stream_pb2 as stream
+
+CHUNK_BYTES = 32 << 10
+
+
+async def service_of(client: Client, name: str, namespace: str) -> core.Service | None:
+    """The service ``name``; None if it names another kind."""
+    kind, object_name = one_object([name], default="pods")
+    return await client.get(core.Service, object_name, namespace=namespace) if kind.native == "Service" else None
+
+
+def find_port(requested: int | str, pod: core.Pod, service: core.Service | None) -> tuple[int, int]:
+    """The number of the port ``requested``, and the pod's port behind it, which may differ for a service.
+
+    Raises CtlError if there is none.
+    """
+    if service is None:
+        port = requested if isinstance(requested, int) else _find_named_port(pod, requested)
+        if port is None:
+            raise CtlError(f"Pod '{pod.metadata.name}' does not have a named port '{requested}'")
+        return port, port
+    for entry in service.spec.ports:
+        if requested in (entry.port, entry.name):
+            by_name = (
+                _find_named_port(pod, entry.targetPort.strVal)
+                if entry.targetPort.type == 1
+                else entry.targetPort.intVal
+            )
+            return entry.port, by_name or entry.port
+    raise CtlError(f"Service {service.metadata.name} does not have a service port {requested}")
+
+
+def _find_named_port(pod: core.Pod, name: str) -> int | None:
+    ports = (port for container in pod.spec.containers for port in container.ports)
+    return next((port.containerPort for port in ports if port.name == name), None)
+
+
+async def splice(
+    call: grpc.aio.StreamStreamCall,
+    pod: core.Pod,
+    port: int,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> None:
+    """Copy in both directions until the pod closes the connection."""
+    start = stream.PortForwardStart(namespace=pod.metadata.namespace, pod=pod.metadata.name, port=port)
+    await call.write(stream.PortForwardRequest(start=start))
+    upload = asyncio.create_task(_upload(call, reader))
+    try:
+        async for message in call:
+            writer.write(message.data)
+            await writer.drain()
+    finally:
+        await cancel_and_wait(upload)
+        call.cancel()
+
+
+async def _upload(call: grpc.aio.StreamStreamCall, reader: asyncio.StreamReader) -> None:
+    while data := await reader.read(CHUNK_BYTES):
+        await call.write(stream.PortForwardRequest(data=data))
+    await call.write(stream.PortForwardRequest(closed=True))
