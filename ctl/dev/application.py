@@ -1,39 +1,47 @@
 """Finds what to deploy, and which of its images to build. Reads files, but changes nothing."""
 
 import os
-import re
-from collections.abc import Sequence
+import shlex
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from os.path import relpath
 from pathlib import Path
 
-from ctl.client.objects.charts import Release, is_auxiliary, is_chart
-from ctl.dev.sources import find_charts, find_manifests, read_documents
+from control.api.kinds import by_kind
+from ctl.client.objects.charts import NO_CLUSTER, Release, is_auxiliary
+from ctl.dev.charts import read_releases
+from ctl.dev.choice import Choice, Selection, choose_files, has_default_compose_file
+from ctl.dev.discovery.candidates import find_candidates, format_commands
+from ctl.dev.discovery.dockerfiles import base_name, dev_name, guess_sources, sources_of_flags
+from ctl.dev.skaffold.artifacts import find_artifacts, model_of_artifacts
+from ctl.dev.skaffold.config import load_config
+from ctl.dev.skaffold.manifests import find_releases, read_objects
+from ctl.dev.skaffold.pipeline import Pipeline, pipeline_of
+from ctl.dev.sources import read_documents
 from ctl.dev.workloads import containers_of, defined_by, template_of
-from ctl.lib.errors import fail
-from ctl.projects.build.context import find_dockerfile
+from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose.build_order import base_images, bases_of, full_name
 from ctl.projects.compose.convert import SEEDER_SUFFIX, object_name
-from ctl.projects.compose.loader import NAMES, Options, first_file, load
+from ctl.projects.compose.loader import Options, load
 from ctl.projects.compose.local import LocalConversion
 from ctl.projects.compose.model import Service, model_of
 from ctl.projects.compose.progress import warn
 from ctl.projects.compose.project import Project, may_be_one_shot
 from ctl.projects.compose.schema import Data
+from knarr.image_names import repository_of
 
-_COMPOSE_FILE = re.compile(r"(docker-)?compose([.-].+)?\.ya?ml")
+ENV_TEMPLATES = (
+    ".env.example",
+    ".env.sample",
+    ".env.template",
+    ".env.dist",
+    "example.env",
+    "env.example",
+    ".env-example",
+)
 
-
-@dataclass(frozen=True)
-class Selection:
-    """The flags that select the application."""
-
-    files: Sequence[str] = ()
-    images: Sequence[str] = ()
-    profiles: Sequence[str] = ()
-    services: Sequence[str] = ()
-    values: Sequence[str] = ()
-    settings: Sequence[str] = ()
-    release: str = ""
+HookRunner = Callable[[Pipeline, str], object]
+"""Runs the hooks of a phase."""
 
 
 @dataclass(frozen=True)
@@ -48,6 +56,10 @@ class Application:
     """The services that provide each image, by its name in the objects."""
     releases: Sequence[Release] = ()
     """The Helm releases, in order. ``documents`` has a preview of their objects (``charts.py``)."""
+    build_reasons: dict[str, str] = field(default_factory=dict)
+    """Why each service is built from its Dockerfile, unless a Compose file says so."""
+    pipeline: Pipeline | None = None
+    """The Skaffold configuration, if that defines the application."""
 
     def possible_one_shots(self) -> set[str]:
         """The names of the workloads whose services may exit successfully, which Compose would not restart."""
@@ -63,50 +75,137 @@ class Application:
 
 
 def load_application(
-    selection: Selection, directory: Path, sources: set[Path], release: Release | None = None
+    selection: Selection,
+    directory: Path,
+    sources: set[Path],
+    release: Release | None = None,
+    namespace: str | None = None,
+    run_hooks: HookRunner | None = None,
 ) -> Application:
     """Read the application in ``directory``, and add the files that define it to ``sources``. Raises CtlError.
 
-    ``release`` has the cluster and the namespace for which charts are rendered.
+    ``release`` has the cluster and the namespace for which charts are rendered. ``namespace`` is that of ``-n``.
     """
-    compose_files = [name for name in selection.files if _COMPOSE_FILE.fullmatch(Path(name).name)]
-    manifests = [name for name in selection.files if name not in compose_files]
-    if selection.values or selection.settings or selection.release:
-        manifests = manifests or find_charts(directory)
-        if not any(is_chart(Path(name)) for name in manifests):
-            fail("--values, --set and --release need a Helm chart: specify its directory with -f")
-    if not selection.files:
-        sources.update(directory / name for name in NAMES)
+    choice = choose_files(selection, directory, sources)
+    flags = [*(f"--values={name}" for name in selection.values), *(f"--set={text}" for text in selection.settings)]
+    release = replace(release or Release(NO_CLUSTER, "default"), name=selection.release, flags=flags)
+    if choice.skaffold_file:
+        file = (directory / choice.skaffold_file).resolve()
+        config = load_config(file, directory, selection.profiles, selection.modules, selection.images, sources)
+        pipeline = pipeline_of(config, find_artifacts(config, selection.images, directory))
+        return _with_artifacts(pipeline, *_render(pipeline, release, namespace, sources, run_hooks), directory)
     project = None
-    if compose_files or os.environ.get("COMPOSE_FILE") or first_file(directory, NAMES, warn):
-        project = load(Options(compose_files, profiles=selection.profiles), directory, os.environ, warn, (), sources)
+    if choice.compose_files or has_default_compose_file(directory):
+        project = _load_project(choice, selection, directory, sources)
     elif selection.profiles:
-        fail(f"--profile needs a compose.yaml, and {directory} has none")
-    if project and not manifests:
+        fail(f"--profile needs a compose.yaml or a skaffold.yaml, and {directory} has none")
+    if project and choice.is_compose:
         if selection.images:
             fail("--image is for manifests: specify them with -f or -k")
         return _convert(project, sources)
-    sources.update(Path(name) for name in selection.values if "://" not in name)
-    flags = [*(f"--values={name}" for name in selection.values), *(f"--set={text}" for text in selection.settings)]
-    release = replace(release or Release(Path(os.devnull), "default"), name=selection.release, flags=flags)
-    documents, releases = read_documents(manifests or find_manifests(directory, sources), release, sources)
+    documents, releases = read_documents(choice.manifests, release, sources)
+    if not selection.files and not _images(documents) and (others := _alternatives(directory)):
+        warn(f"there is no workload in {', '.join(map(relpath, choice.manifests))}.{others}")
     return replace(_with_builds(documents, project, selection.images, directory), releases=releases)
 
 
 def load_compose_project(selection: Selection, directory: Path, sources: set[Path]) -> Project | None:
     """The Compose project, if it is itself the application. Raises CtlError."""
-    has_manifests = not all(_COMPOSE_FILE.fullmatch(Path(name).name) for name in selection.files)
-    if has_manifests or selection.values or selection.settings or selection.release or selection.images:
-        return None
-    sources.update(directory / name for name in NAMES if not selection.files)
-    if selection.files or os.environ.get("COMPOSE_FILE") or first_file(directory, NAMES, warn):
-        return load(Options(selection.files, profiles=selection.profiles), directory, os.environ, warn, (), sources)
-    return None
+    choice = choose_files(selection, directory, sources)
+    return _load_project(choice, selection, directory, sources) if choice.is_compose and not selection.images else None
+
+
+def assign_namespaces(documents: Sequence[Data], default: str, required: str | None) -> None:
+    """Give each object its final namespace. Raises CtlError if one has another than the ``required`` one of ``-n``."""
+    for document in documents:
+        metadata = document.setdefault("metadata", {})
+        declared = metadata.pop("namespace", None)
+        if by_kind(document["apiVersion"], document["kind"]).namespaced:
+            if declared and required not in (None, declared):
+                fail(f"{document['kind']} {metadata.get('name')} is in the namespace {declared}: omit -n")
+            metadata["namespace"] = declared or default
+
+
+def _load_project(choice: Choice, selection: Selection, directory: Path, sources: set[Path]) -> Project:
+    """Many projects expect a copy of their example .env file, so a problem comes with that remedy."""
+    warnings: list[str] = []
+    try:
+        options = Options(choice.compose_files, profiles=selection.profiles)
+        project = load(options, directory, os.environ, warnings.append, (), sources)
+    except CtlError as err:
+        fail("\n".join([str(err), *_env_file_remedies(sources)]))
+    finally:
+        for text in warnings:
+            warn(text)
+    for text in _env_file_remedies(sources) if warnings or not project.services else ():
+        warn(text)
+    return project
+
+
+def _env_file_remedies(sources: set[Path]) -> list[str]:
+    remedies = []
+    for path in sorted(path for path in sources if "env" in path.name and not path.exists()):
+        templates = (path.with_name(name.replace(".env", path.name)) for name in ENV_TEMPLATES)
+        if template := next(filter(Path.is_file, templates), None):
+            command = shlex.join(["cp", relpath(template), relpath(path)])
+            remedies.append(f"{relpath(path)} is missing. To create it from the project's example, run: {command}")
+    return remedies
+
+
+def _alternatives(directory: Path) -> str:
+    commands = [item.command for item in find_candidates(directory) if item.paths != (Path("skaffold.yaml"),)]
+    return f" The project also has:{format_commands(commands)}" if commands else ""
+
+
+def _render(
+    pipeline: Pipeline, base: Release, namespace: str | None, sources: set[Path], run_hooks: HookRunner | None
+) -> tuple[list[Data], list[Release]]:
+    """The objects and releases of a Skaffold configuration."""
+    config, images = pipeline.config, [artifact.data["image"] for artifact in pipeline.artifacts.values()]
+    for text in config.findings.warnings:
+        warn(text)
+    if run_hooks:
+        run_hooks(pipeline, "before render")
+    releases = find_releases(config, images, base, namespace)
+    if base.name or (base.flags and not releases):
+        fail("a Skaffold configuration names its Helm releases: omit --release, and --values and --set if it has none")
+    try:
+        documents = read_objects(config, namespace, sources)
+        rendered, releases = read_releases(releases, sources)
+        if not documents and not rendered:
+            profiles = (name for name, is_active in config.profiles.items() if not is_active)
+            commands = format_commands([shlex.join(["ctl", "dev", "--profile", name]) for name in profiles])
+            others = f" Or choose a profile:{commands}" if commands else _alternatives(Path.cwd())
+            fail(f"{config.modules[-1].file} deploys nothing: list your manifests in it.{others}")
+    except CtlError as err:
+        if run_hooks or not pipeline.hooks_of("before render"):
+            raise
+        warn(f"the objects are not known without the hooks before render: {err}")
+        return [], []
+    if run_hooks:
+        run_hooks(pipeline, "after render")
+    return documents + rendered, releases
+
+
+def _with_artifacts(pipeline: Pipeline, documents: list[Data], releases: list[Release], directory: Path) -> Application:
+    """An artifact provides the images of its repository, whatever their tag, unless they are pinned by a digest."""
+    artifacts, config = pipeline.artifacts, pipeline.config
+    builders = {repository_of(artifact.image): name for name, artifact in artifacts.items()}
+    by_image = {
+        image: [name]
+        for image in _images(documents)
+        if "@" not in image and (name := builders.get(repository_of(image)))
+    }
+    model = model_of_artifacts(artifacts, config)
+    project = Project(object_name(directory.name), directory, [], config.environment, model, {})
+    reasons = {name: artifact.source.reason for name, artifact in artifacts.items()}
+    return Application(project, documents, False, by_image, releases, reasons, pipeline)
 
 
 def _convert(project: Project, sources: set[Path]) -> Application:
     if not project.services:
-        fail("no service selected: activate a profile with --profile")
+        profiles = sorted({name for service in project.inactive.values() for name in service.get("profiles", ())})
+        fail(f"no service selected: activate a profile with --profile: {', '.join(profiles) or 'there is none'}")
     for service in project.services.values():  # these files become ConfigMaps and Secrets
         mounted = [Path(mount.get("source", "")) for mount in service.get("volumes", ()) if mount.get("read_only")]
         sources.update(path for path in mounted if path.is_file() and path.is_relative_to(project.directory))
@@ -124,7 +223,7 @@ def _convert(project: Project, sources: set[Path]) -> Application:
 def _with_builds(documents: list[Data], project: Project | None, flags: Sequence[str], directory: Path) -> Application:
     """Find the source of each image: in ``--image``, else in the Compose project, else in a Dockerfile."""
     images, is_own = _images(documents), defined_by(documents)
-    contexts = _contexts_of_flags(flags, images, directory)
+    contexts = sources_of_flags(flags, [*images], directory)
     services: dict[str, Service] = {}
     by_image: dict[str, list[str]] = {}
     if project:
@@ -135,12 +234,12 @@ def _with_builds(documents: list[Data], project: Project | None, flags: Sequence
         _add_bases(project, services)
     if not flags and not any("build" in service for service in services.values()):
         candidates = _images([item for item in documents if not is_own(item) and not is_auxiliary(item)]) or images
-        contexts = _guess_contexts([image for image in candidates if image not in by_image], directory)
-    for image, context in contexts.items():
-        name = object_name(_base_name(image))
+        contexts = guess_sources({image: images[image] for image in candidates if image not in by_image}, directory)
+    for image, source in contexts.items():
+        name = object_name(base_name(image))
         name += f"-{len(services)}" if name in services else ""
-        # The manifests may name an image from a registry, which this build must not replace.
-        services[name] = {"image": _dev_name(image), "build": {"context": str(context), "dockerfile": "Dockerfile"}}
+        dockerfile = relpath(source.dockerfile, source.context)
+        services[name] = {"image": dev_name(image), "build": {"context": str(source.context), "dockerfile": dockerfile}}
         by_image[image] = [name]
     builders = {full_name(image): names[0] for image, names in by_image.items() if "build" in services[names[0]]}
     for (name,) in (by_image[image] for image in contexts):  # a Dockerfile names its base as the manifests do
@@ -148,15 +247,13 @@ def _with_builds(documents: list[Data], project: Project | None, flags: Sequence
             if builders.get(full_name(base), name) != name:
                 additional = services[name]["build"].setdefault("additional_contexts", {})
                 additional[base] = f"service:{builders[full_name(base)]}"
-    if not project:
-        return Application(
-            Project(object_name(directory.name), directory, [], {}, model_of(services), {}), documents, False, by_image
-        )
+    project = project or Project(object_name(directory.name), directory, [], {}, model_of({}), {})
     inactive = {
         name: service for name, service in (project.services | project.inactive).items() if name not in services
     }
     project = replace(project, model={**project.model, "services": services}, inactive=inactive)
-    return Application(project, documents, False, by_image)
+    reasons = {by_image[image][0]: source.reason for image, source in contexts.items()}
+    return Application(project, documents, False, by_image, build_reasons=reasons)
 
 
 def _add_bases(project: Project, services: dict[str, Service]) -> None:
@@ -169,20 +266,14 @@ def _add_bases(project: Project, services: dict[str, Service]) -> None:
                 names.append(base)
 
 
-def _images(documents: Sequence[Data]) -> list[str]:
-    templates = filter(None, map(template_of, documents))
-    return sorted({item["image"] for template in templates for item in containers_of(template) if "image" in item})
-
-
-def _contexts_of_flags(flags: Sequence[str], images: Sequence[str], directory: Path) -> dict[str, Path]:
-    contexts: dict[str, Path] = {}
-    for flag in flags:
-        name, _, path = flag.partition("=")
-        matching = [image for image in images if name in (image, _repository(image), _base_name(image))]
-        if not matching:
-            fail(f"--image {flag}: no container has that image; the manifests have {', '.join(images) or 'none'}")
-        contexts |= dict.fromkeys(matching, (directory / path).resolve())
-    return contexts
+def _images(documents: Sequence[Data]) -> dict[str, list[str]]:
+    """The images in alphabetical order, each with the names of the workloads that run it."""
+    images: dict[str, list[str]] = {}
+    for document in documents:
+        for container in containers_of(template) if (template := template_of(document)) else ():
+            if container.get("image"):
+                images.setdefault(container["image"], []).append((document.get("metadata") or {}).get("name", ""))
+    return dict(sorted(images.items()))
 
 
 def _services_with_image(project: Project, image: str) -> list[str]:
@@ -191,35 +282,5 @@ def _services_with_image(project: Project, image: str) -> list[str]:
     watched = [name for name in services if "build" in services[name] or "develop" in services[name]]
     built = [name for name in watched if "build" in services[name]]
     return [name for name in watched if project.image_of(name) == image] or [
-        name for name in built if _base_name(project.image_of(name)) == _base_name(image)
+        name for name in built if base_name(project.image_of(name)) == base_name(image)
     ]
-
-
-def _guess_contexts(images: Sequence[str], directory: Path) -> dict[str, Path]:
-    """A Dockerfile builds the image that is named after its directory, or the only image of the manifests."""
-    contexts = {}
-    for image in images:
-        for context in (directory / _base_name(image), directory):
-            if context.name == _base_name(image) and find_dockerfile(context, None).is_file():
-                contexts[image] = context
-    if contexts:
-        return contexts
-    if not find_dockerfile(directory, None).is_file():
-        warn(f"no image is built, because {directory} has no Dockerfile: specify one with --image NAME=DIR")
-        return {}
-    if len({*map(_repository, images)}) != 1:
-        fail(f"which image does the Dockerfile build? Specify one with --image: {', '.join(images) or 'there is none'}")
-    return dict.fromkeys(images, directory)
-
-
-def _repository(image: str) -> str:
-    return re.sub(r":[^/]*$", "", image.partition("@")[0])
-
-
-def _base_name(image: str) -> str:
-    return _repository(image).rpartition("/")[2]
-
-
-def _dev_name(image: str) -> str:
-    name = image.partition("@")[0]
-    return f"{name}:dev" if name == _repository(image) else f"{name}-dev"

@@ -11,8 +11,9 @@ from pathlib import Path
 
 from control.client import Client
 from ctl.client.command import resolve_files
+from ctl.client.config import NoCluster
 from ctl.client.context import Context
-from ctl.dev.application import Selection
+from ctl.dev.choice import Selection
 from ctl.dev.objects import Objects
 from ctl.dev.origin import Origin, image_owner, project_id
 from ctl.lib.errors import fail
@@ -31,7 +32,7 @@ def dev(
         "--filename",
         multiple=True,
         metavar="FILE",
-        help="A manifest, a directory of them, a Helm chart, or a Compose file.",
+        help="A manifest, a directory of them, a Helm chart, a Compose file, or a skaffold.yaml.",
     ),
     kustomization: str = cli.option(
         "-k", "--kustomize", default="", metavar="DIRECTORY", help="Deploy a kustomization."
@@ -44,10 +45,17 @@ def dev(
     ),
     release: str = cli.option("--release", default="", metavar="NAME", help="The release name [the chart's name]."),
     images: Sequence[str] = cli.option(
-        "--image", multiple=True, metavar="NAME[=DIR]", help="Build this image of the manifests from DIR [.]."
+        "--image", multiple=True, metavar="NAME[=PATH]", help="Build this image from a directory or a Dockerfile [.]."
     ),
     profiles: Sequence[str] = cli.option(
-        "--profile", multiple=True, metavar="NAME", help="Activate a Compose profile; repeatable."
+        "--profile", multiple=True, metavar="NAME", help="Activate a Compose or Skaffold profile; repeatable."
+    ),
+    modules: Sequence[str] = cli.option(
+        "--module",
+        multiple=True,
+        commas=True,
+        metavar="NAME",
+        help="Run only this Skaffold module and those it requires; repeatable.",
     ),
     logs: Sequence[str] = cli.option(
         "--logs", multiple=True, metavar="SERVICE", help="Show only the logs of this service; repeatable."
@@ -62,19 +70,24 @@ def dev(
         "--exec", metavar="SERVICE", help="Run the command that follows -- in this service, and exit with its code."
     ),
     verbose: bool = cli.option("--verbose", help="Show the output of all builds, and each object that is applied."),
+    dry_run: bool = cli.option(
+        "--dry-run", help="Print what would be built, deployed, watched and forwarded, and why."
+    ),
+    output: str | None = cli.option("-o", "--output", type=cli.choice("json"), help="With --dry-run: the format."),
     down: bool = cli.option("--down", help="Delete the objects that 'ctl dev' created from this directory, and exit."),
     volumes: bool = cli.option("--volumes", help="With --down: also delete their volumes, and the data in them."),
 ) -> None:
     """Build the application in this directory, run it in the local cluster, and update it when you save a file.
 
-    It deploys compose.yaml if there is one, or else the manifests here or in k8s/, with an image built from the
-    Dockerfile. It prints URLs, logs and the cause of each failure. A change rebuilds the image, unless a develop.watch
-    rule in compose.yaml syncs the file. The application keeps running after Ctrl-C.
+    It deploys compose.yaml or skaffold.yaml, or else the project's manifests or chart, with images built from its
+    Dockerfiles. It prints URLs, logs and the cause of each failure. A change rebuilds the image, unless a rule in
+    compose.yaml or skaffold.yaml syncs the file. The application keeps running after Ctrl-C.
 
     With SERVICE names, it runs only those and their dependencies. In a terminal, press ? to list the keys.
 
     \b
         ctl dev
+        ctl dev --dry-run
         ctl dev -f k8s/
         ctl dev -f chart/ --values dev.yaml --set replicaCount=2
         ctl dev --exec web -- python manage.py migrate
@@ -84,7 +97,7 @@ def dev(
         fail("--volumes needs --down")
     if down:
         refuse_with("--down", {"-f": files, "-k": kustomization, "--image": images, "--profile": profiles})
-        refuse_with("--down", {"--values": values, "--set": settings, "--release": release})
+        refuse_with("--down", {"--values": values, "--set": settings, "--release": release, "--module": modules})
         refuse_with("--down", {"SERVICE": services, "--logs": logs, "--no-logs": no_logs})
     if exec_service is not None:
         refuse_with("--exec", {"--down": down, "--run-on": run_on, "--logs": logs, "--no-logs": no_logs})
@@ -94,6 +107,13 @@ def dev(
         refuse_with("--no-logs", {"--logs": logs})
     if "-" in files:
         fail("stdin cannot be watched: specify a file with -f")
+    if output and not dry_run:
+        fail("-o needs --dry-run")
+    files = resolve_files(files, kustomization)
+    selection = Selection(files, images, profiles, services, values, settings, release, modules)
+    if dry_run:
+        refuse_with("--dry-run", {"--down": down, "--exec": exec_service})
+        return _print_plan(context, selection, run_on or "", as_json=bool(output))
     _require_local_cluster(context)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     client = context.client(blocking=True)
@@ -101,9 +121,6 @@ def dev(
         run_blocking(client.version())  # fail before the build if the cluster is stopped
         origin = Origin(Path.cwd(), context.current_namespace())
         objects = Objects(client, project_id(*origin), origin)
-        selection = Selection(
-            resolve_files(files, kustomization), images, profiles, services, values, settings, release
-        )
         if exec_service is not None:
             from ctl.dev.existing import run_in_service
 
@@ -118,6 +135,16 @@ def dev(
             )
     finally:
         run_blocking(client.aclose())
+
+
+def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bool) -> None:
+    from ctl.dev.dry_run import print_plan
+
+    try:
+        namespace = context.current_namespace()
+    except NoCluster:
+        namespace = "default"
+    print_plan(selection, namespace, bool(context.namespace), run_on, as_json)
 
 
 def _take_down(

@@ -12,7 +12,8 @@ from ctl.client.command import run_in_loop
 from ctl.client.context import Context
 from ctl.client.docker.engine import connect
 from ctl.client.docker.streams import execute
-from ctl.dev.application import Selection, load_compose_project
+from ctl.dev.application import load_compose_project
+from ctl.dev.choice import Selection
 from ctl.dev.engine.resources import Resources
 from ctl.dev.engine.target import find_service
 from ctl.dev.origin import ORIGIN, Origin, directory_of, project_id

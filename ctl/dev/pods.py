@@ -5,7 +5,7 @@ import io
 import re
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 
 from control.client import Client, errors
@@ -69,6 +69,10 @@ class Pods:
     def of_revision(self, revision: str) -> list[Pod]:
         """Those of ``all`` that were created from one version of a template."""
         return [pod for pod in self.all() if pod.metadata.annotations.get(REVISION) == revision]
+
+    def call(self, function: Callable[[Client], Coroutine[object, object, None]]) -> None:
+        """Run a function with the client of the other thread, and wait for it."""
+        asyncio.run_coroutine_threadsafe(function(self._client), self._loop).result()
 
     def execute(self, pod: Pod, container: str, command: Sequence[str], stdin: bytes | None = None) -> tuple[int, str]:
         """Run a command, and return its exit code and output. The code is 127 if it could not be run."""

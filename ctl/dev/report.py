@@ -77,7 +77,7 @@ class Reporter:
         self._states = {item.revision: self._states.get(item.revision) or _State(item) for item in workloads}
         for workload in workloads:
             self._states[workload.revision].workload = workload  # its replicas may have changed
-        exposed = {key_of(document): document for document in _exposed(documents)}
+        exposed = {key_of(document): document for document in exposed_objects(documents)}
         changed = [key for key in exposed if key in self._unannounced or exposed[key] != self._exposed.get(key)]
         self._exposed, self._unannounced = exposed, dict.fromkeys(changed)
 
@@ -236,7 +236,7 @@ class Reporter:
             report_progress(note)
 
 
-def _exposed(documents: Sequence[Data]) -> Iterator[Data]:
+def exposed_objects(documents: Sequence[Data]) -> Iterator[Data]:
     """The objects that are meant for clients outside the cluster; if there are none, the Services with an address."""
     services = [item for item in documents if item["kind"] == "Service" and (item.get("spec") or {}).get("ports")]
     webhooks = {*_webhook_services(documents)}  # only the API server calls these

@@ -23,7 +23,7 @@ def select_services(application: Application, names: Collection[str]) -> Applica
     if application.is_converted:
         own = [name for name in project.services if object_name(name) in selected]
         selected |= {*map(object_name, project.choose(own).services)}
-    kept = [item for item in workloads if item["metadata"].get("name") in selected]
+    kept = [item for item in workloads if item["metadata"].get("name") in selected or _is_helm_hook(item)]
     dropped = [item for item in workloads if item not in kept]
     documents = [
         item
@@ -35,6 +35,11 @@ def select_services(application: Application, names: Collection[str]) -> Applica
     inactive = project.inactive | {name: project.services[name] for name in unused}
     project = replace(project, model={**project.model, "services": services}, inactive=inactive)
     return replace(application, project=project, documents=documents)
+
+
+def _is_helm_hook(document: Data) -> bool:
+    """Helm runs a hook whatever is selected, so its image must be built."""
+    return "helm.sh/hook" in (document["metadata"].get("annotations") or {})
 
 
 def require_known(names: Collection[str], documents: Sequence[Data]) -> None:

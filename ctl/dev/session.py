@@ -1,13 +1,17 @@
 """One run of ``ctl dev``: chooses the target, and connects it to the edit loop and the dashboard."""
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from control.client import Client
 from ctl.client.context import Context
 from ctl.client.docker.engine import connect
-from ctl.dev.application import Selection, load_compose_project
+from ctl.client.objects.charts import Release
+from ctl.client.objects.discovery import KindDiscovery
+from ctl.dev.application import load_compose_project
+from ctl.dev.choice import Selection
 from ctl.dev.dashboard import Dashboard
 from ctl.dev.engine.resources import Resources
 from ctl.dev.engine.target import Engine
@@ -15,6 +19,7 @@ from ctl.dev.existing import find_engine, presence_on_pods
 from ctl.dev.objects import Objects
 from ctl.dev.origin import Origin, image_owner
 from ctl.dev.placement import ENGINE, PODS, Placement, choose_placement
+from ctl.dev.startup import own_annotations, settle_files
 from ctl.dev.target import Cluster
 from ctl.dev.web_status import WebStatus
 from ctl.lib.errors import fail
@@ -36,6 +41,11 @@ def develop(
 ) -> None:
     """Run the edit loop until KeyboardInterrupt. Raises CtlError, ApiError."""
     origin, owner = Origin(Path.cwd(), context.current_namespace()), image_owner(objects.project)
+    release = Release(context.layout.kubeconfig, origin.namespace)
+    with KindDiscovery(context):
+        selection, _ = settle_files(
+            selection, origin.directory, release, partial(own_annotations, client, objects.project)
+        )
     project = load_compose_project(selection, origin.directory, set())
     placement = _place(context, client, origin, project, run_on)
     about = {"name": origin.directory.name, "directory": str(origin.directory)}

@@ -1,6 +1,7 @@
 """Finds and reads the manifests and charts of an application, and lists the files that must be watched for them."""
 
 import os
+import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -8,10 +9,11 @@ from pathlib import Path
 from ctl.client.objects.charts import CHART_FILE, Release, is_chart
 from ctl.client.objects.manifests import HEAD_BYTES, Kustomization, has_objects, manifest_paths, read_manifests
 from ctl.dev.charts import read_releases
+from ctl.dev.discovery.candidates import format_commands
+from ctl.dev.discovery.files import is_manifest, is_other_configuration
 from ctl.lib.console.text_files import SUFFIXES
 from ctl.lib.errors import fail
 from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
-from ctl.projects.build.context import find_dockerfile
 from ctl.projects.compose.progress import warn
 from ctl.projects.compose.schema import Data
 from ctl.projects.watch.rules import FILES_WITH_OBJECTS
@@ -22,27 +24,14 @@ MANIFEST_BYTES_MAX = 32 << 20
 
 
 def find_manifests(directory: Path, sources: set[Path]) -> list[str]:
-    """What to deploy if no flag names it. ``sources`` receives the places where files would change that."""
+    """What is in the usual places, if anything. ``sources`` receives the places where files would change that."""
     for candidate in (directory, *(directory / name for name in MANIFEST_DIRECTORIES)):
         sources.update(candidate / name for name in (*KUSTOMIZATIONS, FILES_WITH_OBJECTS))
         if any((candidate / name).is_file() for name in KUSTOMIZATIONS):
             return [Kustomization(candidate)]
         if candidate != directory and _files_with_objects(candidate):
             return [str(candidate)]
-    remedy = "change to the application's directory, or specify its manifests or its Helm chart with -f or -k"
-    if find_dockerfile(directory, None).is_file():
-        remedy = (
-            "specify manifests or a Helm chart with -f or -k. To run only its Dockerfile, create a compose.yaml with "
-            'your port:\n  services: {app: {build: ., ports: ["8080:8080"]}}'
-        )
-    files = [str(path) for path in _files_with_objects(directory) if not _is_data(path)]
-    return (
-        files
-        or find_charts(directory)
-        or fail(
-            f"{directory} has no compose.yaml, and no manifests in it or in {', '.join(MANIFEST_DIRECTORIES)}: {remedy}"
-        )
-    )
+    return [str(path) for path in _files_with_objects(directory) if not _is_data(path)] or find_charts(directory)
 
 
 def _files_with_objects(directory: Path) -> list[Path]:
@@ -51,7 +40,7 @@ def _files_with_objects(directory: Path) -> list[Path]:
     for path in paths:
         if path.suffix.lower() in SUFFIXES and path.is_file() and not os.access(path, os.R_OK, effective_ids=True):
             fail(f"cannot read {path}, which may be a manifest: change its permissions, or select the files with -f")
-    return [*filter(has_objects, paths)]
+    return [*filter(is_manifest, paths)]
 
 
 def find_charts(directory: Path) -> list[str]:
@@ -63,7 +52,8 @@ def find_charts(directory: Path) -> list[str]:
         charts += [parent] if is_chart(parent) else sorted(file.parent for file in parent.glob(f"*/{CHART_FILE}"))
     names = [str(chart.relative_to(directory)) for chart in charts]
     if len(names) > 1:
-        fail(f"which Helm chart is the application? Specify one with -f: {', '.join(names)}")
+        commands = format_commands([shlex.join(["ctl", "dev", "-f", name]) for name in names])
+        fail(f"which Helm chart is the application? Choose one:{commands}")
     return names
 
 
@@ -79,11 +69,11 @@ def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -
 
 
 def _without_data(name: str, sources: set[Path]) -> list[str]:
-    """The files that ``ctl apply`` reads for a name, except for large data files in a directory."""
+    """The files that ``ctl apply`` reads for a name, except for a directory's data and other tools' files."""
     if isinstance(name, Kustomization) or "://" in name or Path(name).is_file():
         return [name]
     sources.add(Path(name))
-    return [str(path) for path in manifest_paths(Path(name)) if not _is_data(path)]
+    return [str(path) for path in manifest_paths(Path(name)) if not (_is_data(path) or is_other_configuration(path))]
 
 
 def _is_data(path: Path) -> bool:

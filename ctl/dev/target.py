@@ -15,22 +15,33 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from control.api.kinds import by_kind
 from control.client import Client, errors
 from ctl.client.context import Context
 from ctl.client.objects.charts import Release
 from ctl.client.objects.discovery import KindDiscovery
-from ctl.dev.application import Application, Selection, load_application
+from ctl.dev.application import Application, assign_namespaces, load_application
+from ctl.dev.choice import Selection
 from ctl.dev.compose import WAITING, WAITING_FOR_BUILD, ComposeDeployment
 from ctl.dev.objects import WEBHOOK_KINDS, Objects
 from ctl.dev.origin import image_owner
 from ctl.dev.pods import Pods
 from ctl.dev.report import Reporter
 from ctl.dev.selection import providers, select_services, selects
+from ctl.dev.skaffold_steps import SkaffoldSteps
 from ctl.dev.snapshot import build_snapshot
 from ctl.dev.status import ServiceStatus
-from ctl.dev.workloads import CHART, Slot, Version, Workload, add_metadata, containers_of, key_of, prepare, template_of
-from ctl.lib.errors import fail
+from ctl.dev.workloads import (
+    CHART,
+    SKAFFOLD,
+    Slot,
+    Version,
+    Workload,
+    add_metadata,
+    containers_of,
+    key_of,
+    prepare,
+    template_of,
+)
 from ctl.projects.compose.build_order import full_name
 from ctl.projects.compose.convert import object_name
 from ctl.projects.compose.model import Hook
@@ -65,6 +76,7 @@ class Cluster:
         loop.on_prune = self._remove_unused_images
         self._reporter = Reporter(context, client, self._pods)
         self._compose = ComposeDeployment(context, client, self._pods, objects.project)
+        self._skaffold = loop.extension = SkaffoldSteps(context, loop, self._pods, self)
         self._run_id = os.urandom(8).hex()
         self._restarts: Counter[str] = Counter()
         self._versions: dict[str, Version] = {}
@@ -90,20 +102,17 @@ class Cluster:
         namespace = self._context.current_namespace()
         release = Release(self._context.layout.kubeconfig, namespace)
         with KindDiscovery(self._context):
-            application = load_application(self._selection, Path.cwd(), sources, release)
-        for document in application.documents:
-            metadata = document.setdefault("metadata", {})
-            declared = metadata.pop("namespace", None)
-            if by_kind(document["apiVersion"], document["kind"]).namespaced:
-                if declared and self._context.namespace not in (None, declared):
-                    fail(f"{document['kind']} {metadata.get('name')} is in the namespace {declared}: omit -n")
-                metadata["namespace"] = declared or namespace
+            application = load_application(
+                self._selection, Path.cwd(), sources, release, self._context.namespace, self._skaffold.run_hooks
+            )
+        assign_namespaces(application.documents, namespace, self._context.namespace)
         if not application.is_converted:
             self._prefer_local_images(application.documents)
         self._defined = {*map(key_of, application.documents)}
         self._application = select_services(application, self._selection.services)
         for document in filter(template_of, self._application.documents):
             self.logs.add_source(key_of(document).name)
+        self._skaffold.configure(self._application)
         return self._application.project
 
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
@@ -165,6 +174,17 @@ class Cluster:
                 statuses.append(replace(status, images=images))
         return statuses
 
+    def is_ready(self) -> bool:
+        """Whether all workloads are ready or have completed."""
+        return all(status.state in ("ready", "completed") for status in self.statuses())
+
+    def running_containers(self, service: str) -> list[tuple[Pod, str]]:
+        """The current pods and containers of a service; all of them if ``service`` is empty."""
+        if service:
+            return [(replica.pod, replica.slot.container) for replica in self._replicas(service) if replica.id]
+        statuses = ((pod, status) for pod in self._pods.all() for status in pod.status.containerStatuses)
+        return [(pod, status.name) for pod, status in statuses if status.state.HasField("running")]
+
     def retry(self, names: Collection[str]) -> None:
         """Nothing to do: the kubelet retries pulls and starts."""
 
@@ -196,7 +216,8 @@ class Cluster:
                 self._context, image.name if image else reference, image.user if image else "", entries, draft
             )
             pinned = self._images.pin(draft)
-        run_id = self._run_id if has_sync_rules(project, name) else ""  # pods may have the files of an earlier run
+        is_synced = has_sync_rules(project, name) or self._skaffold.has_sync_rules(name)
+        run_id = self._run_id if is_synced else ""  # pods may have the files of an earlier run
         version = Version(pinned.name if pinned else reference, f"{run_id} {self._restarts[name]}")
         self._versions[name], self._snapshots[name] = version, entries
 
@@ -231,6 +252,8 @@ class Cluster:
         kept = self._objects.kept = {*map(key_of, held)}
         self._compose.place(application, documents, self._versions, checks_all)
         workloads = prepare(documents, self._objects.project, application.service_of, self._versions)
+        for document in documents if application.pipeline else ():
+            add_metadata(document, "annotations", SKAFFOLD, "true")
         self._compose.hold(documents, workloads, kept)
         documents = [document for document in documents if key_of(document) not in kept]
         for service in (document for document in documents if selects(document, held)):

@@ -18,6 +18,8 @@ PROJECT = "knarr.dev/project"
 """The label of the objects that ``ctl dev`` has created, and of the pods that it follows."""
 REVISION = "knarr.dev/revision"
 """An annotation of pods."""
+SKAFFOLD = "knarr.dev/skaffold"
+"""An annotation of the objects that a Skaffold configuration lists."""
 CHART = "knarr.dev/chart"
 """An annotation of the objects of a Helm chart: the chart's number, in the order of the command line."""
 

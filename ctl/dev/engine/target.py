@@ -20,7 +20,8 @@ from pathlib import Path
 
 from control.client import Client, errors
 from ctl.client.context import Context
-from ctl.dev.application import Selection, load_compose_project
+from ctl.dev.application import load_compose_project
+from ctl.dev.choice import Selection
 from ctl.dev.compose import file_inode
 from ctl.dev.engine.report import Reporter
 from ctl.dev.engine.resources import LabeledUp, Resources

@@ -109,7 +109,7 @@ class Builder:
     def reset(self, project: Project, builds_all: bool) -> None:
         """Continue with a project that was loaded again. The results of the running builds will be discarded."""
         self._project, self._queued, self.failed = project, {}, set()
-        names = _with_bases(project, [name for name, service in project.services.items() if "build" in service])
+        names = with_bases(project, [name for name, service in project.services.items() if "build" in service])
         self._finished = {name: item for name, item in self._finished.items() if name in names}
         self.request(names if builds_all else ())
 
@@ -118,11 +118,11 @@ class Builder:
         if not names:
             return
         project = self._project
-        requested = with_dependents(project, {*names} | (_with_bases(project, names) & self.failed))
+        requested = with_dependents(project, {*names} | (with_bases(project, names) & self.failed))
         self.failed -= {twin for name in requested for twin in sharing_build(project, name)}
         ordered = in_build_order(project, {*requested, *self._queued})
         # If two Dockerfiles name each other's images, the first must not wait for the second.
-        self._queued = {name: _with_bases(project, [name]) - {*ordered[index:]} for index, name in enumerate(ordered)}
+        self._queued = {name: with_bases(project, [name]) - {*ordered[index:]} for index, name in enumerate(ordered)}
 
     def start(self, extension: Extension) -> None:
         """Start the builds whose turn it is."""
@@ -213,7 +213,7 @@ def _resources(project: Project, name: str) -> set[str]:
     return {repository_of(project.image_of(name)), repr((project.services | project.inactive)[name]["build"])}
 
 
-def _with_bases(project: Project, names: Collection[str]) -> set[str]:
+def with_bases(project: Project, names: Collection[str]) -> set[str]:
     """``names``, and the services whose images their builds use, also if those are not selected."""
     result, services = list(names), project.services | project.inactive
     for name in result:  # the list grows during the loop

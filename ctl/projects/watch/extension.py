@@ -9,6 +9,10 @@ from ctl.projects.watch.files import Change
 class Extension:
     """Adds nothing. A subclass wraps a step in a context manager, and raises CtlError to fail that step."""
 
+    def classify(self, changes: Sequence[Change]) -> list[Change]:
+        """The changes that the loop should handle. Some may be dropped, or get another rule."""
+        return [*changes]
+
     def building(self, name: str, image: str) -> AbstractContextManager[object]:
         """Wrap the build of a service's image. It runs in the build's thread, where ``sys.stdout`` is the build log."""
         return nullcontext()

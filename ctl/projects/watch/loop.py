@@ -160,7 +160,7 @@ class Loop:
                 if time.monotonic() > pruned_at + PRUNE_S and not self.builder.running:
                     self._prune()
                     pruned_at = time.monotonic()
-                if changes := self._watcher.changes(paths) if (paths := self._wait()) else []:
+                if changes := self.extension.classify(self._watcher.changes(paths)) if (paths := self._wait()) else []:
                     report_progress(f"Changed: {_summarize([*dict.fromkeys(relpath(item.path) for item in changes)])}")
                     self.error = ""
                     self._handle(changes)

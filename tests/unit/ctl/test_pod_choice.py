@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ctl.verbs.common import pods
+from ctl.client.objects import pods
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -13,7 +13,7 @@ from control.client import errors
 from ctl.dev.application import Selection, load_application
 from ctl.dev.command import _exclusive
 from ctl.dev.objects import Objects
-from ctl.dev.report import Reporter, _exposed
+from ctl.dev.report import Reporter, exposed_objects
 from ctl.dev.workloads import PROJECT, Version, prepare
 from ctl.lib.errors import CtlError
 from ctl.projects.compose.build_order import in_build_order, sharing_build, with_dependents
@@ -202,7 +202,7 @@ def test_an_init_container_gets_the_image_of_its_own_service(application):
 
 def test_ports_on_loopback_get_urls_beside_the_published_ones(application):
     compose = "services: {web: {image: a, ports: ['80:80']}, admin: {image: a, ports: ['127.0.0.1:81:80']}}"
-    exposed = _exposed(application({"compose.yaml": compose}).documents)
+    exposed = exposed_objects(application({"compose.yaml": compose}).documents)
     assert [item["metadata"]["name"] for item in exposed] == ["web-published", "admin-local"]
 
 
@@ -255,7 +255,7 @@ async def test_an_operators_sample_waits_for_its_webhook(operator, monkeypatch):
     monkeypatch.setattr("ctl.dev.objects.RETRY_S", 0)
     assert [*operator.services_by_image] == ["controller"]
     assert [workload.key.name for workload in prepare(operator.documents, "p", operator.service_of, {})] == ["manager"]
-    assert not [*_exposed(operator.documents)]
+    assert not [*exposed_objects(operator.documents)]
     objects = Objects(server := Guarded(), "p")
     await objects.apply(operator.documents, False, True)
     await objects.apply_postponed()

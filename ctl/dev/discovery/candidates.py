@@ -1,0 +1,177 @@
+"""Searches a project for what could be deployed, if it has nothing in the usual places.
+
+A candidate is chosen only if it is in a place for deployment files, is not named for production or tests, and has no
+equal. Otherwise the user gets a command for each.
+"""
+
+import re
+import shlex
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from pathlib import Path
+
+from ctl.client.objects.charts import CHART_FILE
+from ctl.client.objects.manifests import Kustomization
+from ctl.dev.discovery.files import (
+    has_compose_name,
+    is_manifest,
+    is_skaffold_file,
+    peek_documents,
+    peek_mapping,
+    project_files,
+    words_of,
+)
+from ctl.dev.workloads import template_of
+from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+from ctl.projects.compose.loader import NAMES, OVERRIDES
+
+COMMANDS_SHOWN = 15
+_KUBERNETES = re.compile(r"k8s|kube|kubernetes|manifests?|deploy|deployments?")
+_DEPLOYMENT = re.compile(
+    rf"{_KUBERNETES.pattern}|docker|compose|containers?|helm|charts?|kustomize|overlays|base|infra|infrastructure"
+    "|(dev)?ops|config|build|dev|development|local|skaffold"
+)
+_DEVELOPMENT = re.compile(r"dev|develop|development|local|localdev|minikube")
+_OTHER_PURPOSE = re.compile(
+    r"prod|production|prd|live|stag(e|ing)|qa|uat|release|ci|e2e|.*tests?|testing|docs?|examples?|samples?|contrib"
+    "|bench(marks?)?|monitoring|logging|aws|eks|gcp|gke|azure|aks|openshift|swarm"
+)
+
+
+class Format(IntEnum):
+    """What a candidate is, in the order of preference."""
+
+    COMPOSE = 1
+    SKAFFOLD = 2
+    KUSTOMIZATION = 3
+    MANIFESTS = 4
+    CHART = 5
+
+
+@dataclass(frozen=True)
+class Candidate:
+    """Files or directories, relative to the project, that together define an application."""
+
+    format: Format
+    paths: tuple[Path, ...]
+    is_doubtful: bool = False
+
+    @property
+    def command(self) -> str:
+        """The command that deploys it."""
+        flag = "-k" if self.format is Format.KUSTOMIZATION else "-f"
+        return shlex.join(["ctl", "dev", *(word for path in self.paths for word in (flag, str(path)))])
+
+    @property
+    def files(self) -> list[str]:
+        """What the flags of that command select."""
+        return [Kustomization(path) if self.format is Format.KUSTOMIZATION else str(path) for path in self.paths]
+
+    @property
+    def is_eligible(self) -> bool:
+        """Whether it may be deployed without being named."""
+        path = self.paths[-1]
+        is_at_top = len(path.parts) == 1 and self.format <= Format.SKAFFOLD
+        is_placed = is_at_top or any(_has_word(part, _DEPLOYMENT) for part in path.parts[:1])
+        return is_placed and not self.is_doubtful and not _has_word(path, _OTHER_PURPOSE)
+
+    @property
+    def rank(self) -> tuple[bool, Format, bool, bool]:
+        """The lowest is the most likely to be meant for development."""
+        path = self.paths[-1]
+        is_default = path.name in (*NAMES, *OVERRIDES, "skaffold.yaml", "default", "base")
+        return not self.is_eligible, self.format, not _has_word(path, _DEVELOPMENT), not is_default
+
+
+def find_candidates(root: Path) -> list[Candidate]:
+    """All candidates, the best first."""
+    files = [path for path in project_files(root) if path.suffix.lower() in (".yaml", ".yml")]
+    charts = {path.parent for path in files if path.name == CHART_FILE}
+    files = [path for path in files if charts.isdisjoint(path.parents)]
+    kustomizations = {path.parent: peek_mapping(path) for path in files if path.name in KUSTOMIZATIONS}
+    found = [
+        *_compose_projects(files),
+        *(Candidate(Format.SKAFFOLD, (path,)) for path in files if is_skaffold_file(path)),
+        *(
+            Candidate(Format.KUSTOMIZATION, (path,), path.parent.name in ("components", "bases"))
+            for path, settings in kustomizations.items()
+            if settings.get("kind") != "Component"
+        ),
+        *_manifest_directories([path for path in files if kustomizations.keys().isdisjoint(path.parents)], root),
+        *(Candidate(Format.CHART, (path,)) for path in sorted(charts) if charts.isdisjoint(path.parents)),
+    ]
+    relative = (
+        Candidate(item.format, tuple(path.relative_to(root) for path in item.paths), item.is_doubtful) for item in found
+    )
+    return sorted(relative, key=lambda candidate: candidate.rank)
+
+
+def clear_choice(candidates: Sequence[Candidate]) -> Candidate | None:
+    """The first of ``find_candidates``, unless the choice is ambiguous. Pure."""
+    best = [item for item in candidates if item.is_eligible and item.rank == candidates[0].rank]
+    return best[0] if len(best) == 1 else None
+
+
+def format_commands(commands: Sequence[str], limit: int = COMMANDS_SHOWN) -> str:
+    """Indented lines, each with a line break before it. Pure."""
+    rest = [f"(and {len(commands) - limit} more)"] if len(commands) > limit else []
+    return "".join(f"\n  {line}" for line in (*commands[:limit], *rest))
+
+
+def _has_word(name: object, pattern: re.Pattern[str]) -> bool:
+    return any(map(pattern.fullmatch, words_of(name)))
+
+
+def _compose_projects(files: Sequence[Path]) -> Iterator[Candidate]:
+    """A file in which a service has no image extends the main file of its directory."""
+    complete = {path: verdict for path in files if (verdict := _is_complete_project(path)) is not None}
+    for path, is_complete in complete.items():
+        siblings = [other for other in complete if other.parent == path.parent and other != path]
+        bases = [other for other in siblings if other.name in NAMES or {"base", "common"} & {*words_of(other.name)}]
+        if path.name in NAMES:
+            yield Candidate(Format.COMPOSE, (path, *[other for other in siblings if other.name in OVERRIDES][:1]))
+        elif is_complete and path.name not in OVERRIDES:
+            yield Candidate(Format.COMPOSE, (path,))
+        elif path.name not in OVERRIDES:
+            yield Candidate(Format.COMPOSE, (*bases[:1], path), is_doubtful=not bases)
+
+
+def _is_complete_project(path: Path) -> bool | None:
+    """Whether each service of a Compose file has an image; None for other files, also those that have services."""
+    document = peek_mapping(path, "services|include")
+    services = document.get("services")
+    if not isinstance(services, dict):
+        return "include" in document if has_compose_name(path) else None
+    has_image = [isinstance(item, dict) and bool({"image", "build", "extends"} & {*item}) for item in services.values()]
+    keys = {key for key in document if not str(key).startswith("x-")}
+    is_compose = keys <= {"version", "name", "include", "services", "volumes", "networks", "secrets", "configs"}
+    return all(has_image) if has_compose_name(path) or (is_compose and any(has_image)) else None
+
+
+def _manifest_directories(files: Sequence[Path], root: Path) -> Iterator[Candidate]:
+    """Directories such as k8s/api and k8s/db are one candidate, unless they are variants of the same workloads."""
+    workloads: dict[Path, list[str]] = defaultdict(list)
+    for path in filter(is_manifest, files):
+        workloads[path.parent] += _workload_names(path)
+    groups: dict[Path, list[Path]] = defaultdict(list)
+    for directory in workloads:
+        relative = directory.relative_to(root)
+        places = (path for path in (relative, *relative.parents[:-1]) if _KUBERNETES.fullmatch(path.name))
+        is_variant = _has_word(relative, _OTHER_PURPOSE)
+        groups[relative if is_variant else [relative, *places][-1]].append(directory)
+    for directories in groups.values():
+        names = [name for directory in directories for name in workloads[directory]]
+        if names and len(names) == len({*names}):
+            yield Candidate(Format.MANIFESTS, tuple(directories))
+            continue
+        for directory in directories:
+            if own := workloads[directory]:
+                yield Candidate(Format.MANIFESTS, (directory,), is_doubtful=len(own) > len({*own}))
+
+
+def _workload_names(path: Path) -> list[str]:
+    objects = (item for item in peek_documents(path, "containers") if isinstance(item, dict) and "kind" in item)
+    named = (item for item in objects if isinstance(item.get("metadata"), dict) and template_of(item))
+    return [f"{item['kind']}/{item['metadata'].get('name')}" for item in named]

@@ -1,0 +1,115 @@
+"""Lists the files of a project, and recognizes Compose files, Skaffold configurations and manifests by content."""
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from control.api.codec import DecodeError
+from control.api.serialization import yaml_io
+from ctl.client.objects.manifests import HEAD_BYTES, has_objects
+from ctl.lib.console.text_files import read_text
+from ctl.lib.errors import CtlError
+
+DEPTH_MAX = 5
+DIRECTORIES_MAX = 5000
+"""A search that was started in the wrong place, such as a home directory, ends soon."""
+_SKIPPED = re.compile(r"\.(?!docker$|k8s$|helm$|deploy$).*|node_modules|vendor|venv|third_party|testdata|__pycache__")
+_COMPOSE_NAME = re.compile(r"(docker-)?compose([.-].+)?\.ya?ml")
+_TOOL_VERSION = re.compile(
+    r"(skaffold|kind\.(x-k8s|sigs\.k8s)\.io|k3d\.io|(ctlptl|tilt|kpt|score|kuttl)\.dev|eksctl\.io"
+    r"|(.+\.)?backstage\.io|garden\.io|chainsaw\.kyverno\.io|deploy\.cloud\.google\.com|k0sctl\.k0sproject\.io"
+    r"|(kubeadm|audit|(?!kustomize\.).+\.config)\.k8s\.io)/.*"
+)
+"""The apiVersion of files that look like Kubernetes objects, but configure a program."""
+_OBJECT_KEYS = {"apiVersion", "kind", "metadata", "spec"}
+
+
+class _AnyTags(yaml_io.Loader):
+    """Accepts the tags of other tools, such as Compose's ``!reset``."""
+
+    def construct_nothing(self, _node: yaml.Node) -> None:
+        """The values do not matter here."""
+
+
+_AnyTags.add_constructor(None, _AnyTags.construct_nothing)
+
+
+def project_files(root: Path) -> Iterator[Path]:
+    """The files in and below a directory, the nearest first, without hidden directories and dependencies."""
+    directories = [(root, 0)]
+    for directory, depth in islice(directories, DIRECTORIES_MAX):  # the list grows during the loop
+        with suppress(OSError), os.scandir(directory) as entries:
+            for entry in sorted(entries, key=lambda entry: entry.name):
+                if os.path.isfile(entry):  # noqa: PTH113 (it does not raise for a link that cannot be followed)
+                    yield Path(entry)
+                elif depth < DEPTH_MAX and entry.is_dir(follow_symlinks=False) and not _SKIPPED.fullmatch(entry.name):
+                    directories.append((Path(entry), depth + 1))
+
+
+def words_of(name: object) -> list[str]:
+    """The lowercase words of a name or path."""
+    return re.findall(r"[a-z0-9]+", str(name).lower())
+
+
+def peek_documents(path: Path, keyword: str = "") -> list[Any]:
+    """The YAML documents of a regular file. Empty if it is large, unreadable or invalid, or lacks the ``keyword``."""
+    with suppress(CtlError, DecodeError, OSError):
+        if path.is_file() and re.search(keyword, text := read_text(path, HEAD_BYTES)):
+            return [document for document in yaml_io.load(text, _AnyTags, []) if document is not None]
+    return []
+
+
+def peek_mapping(path: Path, keyword: str = "") -> dict[str, Any]:
+    """The first of ``peek_documents``, if that is a mapping."""
+    return next((document for document in peek_documents(path, keyword)[:1] if isinstance(document, dict)), {})
+
+
+def has_compose_name(path: Path) -> bool:
+    """Whether a file is named like compose.yaml or docker-compose.dev.yml."""
+    return bool(_COMPOSE_NAME.fullmatch(path.name))
+
+
+def is_compose_file(path: Path) -> bool:
+    """Whether a file that the user has named is for Compose. It may be an override that has no services."""
+    if has_compose_name(path):
+        return True
+    keys = {*peek_mapping(path)}
+    if not keys and path.is_file():  # Compose should report the syntax error of its file
+        with suppress(CtlError):
+            keys = {*re.findall(r"^(\w+):", read_text(path, HEAD_BYTES), re.M)}
+    return "kind" not in keys and bool(keys & {"services", "include", "volumes", "networks", "secrets", "configs"})
+
+
+def is_skaffold_file(path: Path) -> bool:
+    """Whether a file is a Skaffold configuration. The name decides if it has no readable apiVersion."""
+    if version := peek_mapping(path, "" if path.stem == "skaffold" else "skaffold/").get("apiVersion"):
+        return str(version).startswith("skaffold/")
+    return path.name in ("skaffold.yaml", "skaffold.yml") and path.is_file()
+
+
+def is_other_configuration(path: Path) -> bool:
+    """Whether a file certainly is not a manifest. A broken manifest is one: skipping it would delete its objects."""
+    documents = peek_documents(path)
+    return not any(map(_may_be_object, documents)) if documents else has_compose_name(path) or is_skaffold_file(path)
+
+
+def is_manifest(path: Path) -> bool:
+    """Whether a file seems to contain objects for a cluster."""
+    return has_objects(path) and not is_other_configuration(path)
+
+
+def _may_be_object(document: object) -> bool:
+    if isinstance(document, list):
+        return any(isinstance(item, dict) and "apiVersion" in item for item in document)
+    if not isinstance(document, dict):
+        return True
+    version = str(document.get("apiVersion"))
+    if _TOOL_VERSION.fullmatch(version) or (version, document.get("kind")) == ("v1", "Config"):
+        return False
+    return len(document.keys() & _OBJECT_KEYS) >= min(2, len(document) or 1)

@@ -1,0 +1,1 @@
+"""Reads skaffold.yaml, and runs its hooks and port forwards in the edit loop."""

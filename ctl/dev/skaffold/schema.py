@@ -1,0 +1,226 @@
+"""The keys of skaffold.yaml, from v1beta1 on, and what ``ctl dev`` does with each. Pure.
+
+A schema is a type, a list with the schema of its items, a mapping of the allowed keys, or a verdict. A key that is not
+listed is an error, so no setting is dropped silently.
+"""
+
+from dataclasses import dataclass, field
+from difflib import get_close_matches
+from typing import Any
+
+from ctl.lib.errors import CtlError, fail
+
+
+class UnsupportedError(CtlError):
+    """The configuration is valid, but needs something that only Skaffold does."""
+
+
+class NoEffect(str):
+    """The reason why a key does not matter for a local cluster. Only a dry run mentions it."""
+
+
+class Ignored(str):
+    """The remedy for a key that the application can run without. It is a warning."""
+
+
+class Unsupported(str):
+    """The remedy for a key without which another application would be deployed. It is an error."""
+
+
+class Scalar(str):
+    """A number or boolean as it was written, since the build argument 1.10 is not 1.1. ``value`` is its YAML value."""
+
+    value: object
+
+
+ANY_KEY, REQUIRED = "<any key>", "<required>"
+_STRINGS = {ANY_KEY: str}
+_LOCAL = NoEffect("images are built on this host, for its platform, and are not pushed")
+_CACHE = NoEffect("builds use the local cache")
+_STATUS = NoEffect("ctl dev reports the state of each service until you stop it")
+_REMOTE = Unsupported("copy it into the project, and refer to it by its path")
+_RENDER = Unsupported("save the output of 'skaffold render' in a file, and list that under manifests.rawYaml")
+_BUILDER = Unsupported("write a Dockerfile, and replace this builder with 'docker: {}' or specify --image NAME=DIR")
+BUILDERS = ("bazel", "buildpack", "buildpacks", "custom", "jib", "jibGradle", "jibMaven", "ko", "plugin")
+
+_HOST_HOOK = {REQUIRED: ["command"], "command": [str], "os": [str], "dir": str}
+_HOOK = {
+    "host": _HOST_HOOK,
+    "container": {REQUIRED: ["command"], "command": [str], "podName": str, "containerName": str},
+}
+_HOOKS = {"before": [_HOOK], "after": [_HOOK]}
+_BUILD_HOOKS = {"before": [_HOST_HOOK], "after": [_HOST_HOOK]}
+_SECRET = {REQUIRED: ["id"], "id": str, "src": str, "env": str, "dst": Ignored("set the target in RUN --mount")}
+_DOCKERFILE = {"dockerfile": str, "target": str, "buildArgs": _STRINGS}
+_ARTIFACT = {
+    REQUIRED: ["image"],
+    "image": str,
+    "context": str,
+    "docker": {
+        **_DOCKERFILE,
+        "network": str,
+        "addHost": [str],
+        "noCache": bool,
+        "pullParent": bool,
+        "ssh": str,
+        "secret": _SECRET,
+        "secrets": [_SECRET],
+        "cacheFrom": _CACHE,
+        "squash": NoEffect("it does not change the files of the image"),
+        "cliFlags": Ignored("use buildArgs, target, secrets or another key of docker"),
+    },
+    "kaniko": {**_DOCKERFILE, ANY_KEY: Ignored("the Dockerfile is built without kaniko; use the keys of docker")},
+    **dict.fromkeys(BUILDERS, _BUILDER),
+    "requires": [{REQUIRED: ["image"], "image": str, "alias": str}],
+    "sync": {
+        "manual": [{REQUIRED: ["src", "dest"], "src": str, "dest": str, "strip": str}],
+        "infer": [str],
+        "hooks": _HOOKS,
+        ANY_KEY: Ignored("changes rebuild the image; to copy files instead, use sync.manual or sync.infer"),
+    },
+    "hooks": _BUILD_HOOKS,
+    "platforms": _LOCAL,
+    "runtimeType": NoEffect("it is for 'skaffold debug'"),
+}
+_RELEASE = {
+    REQUIRED: ["name"],
+    **dict.fromkeys(("name", "chartPath", "remoteChart", "repo", "version", "namespace"), str),
+    **dict.fromkeys(("setValues", "setValueTemplates", "artifactOverrides", "values", "overrides"), dict),
+    **dict.fromkeys(("remote", "skipBuildDependencies"), bool),
+    "setFiles": _STRINGS,
+    "valuesFiles": [str],
+    "dependsOn": [str],
+    "imageStrategy": {"fqn": {}, "helm": {"explicitRegistry": bool}},
+    "createNamespace": NoEffect("a missing namespace is always created"),
+    "wait": _STATUS,
+    "skipTests": NoEffect("only 'helm test' runs tests"),
+    **dict.fromkeys(("recreatePods", "upgradeOnChange"), NoEffect("whatever has changed is updated")),
+    "packaged": Ignored("set version and appVersion in Chart.yaml"),
+    "useHelmSecrets": Unsupported("decrypt the values, and list the result under valuesFiles"),
+}
+_HELM = {
+    "releases": [_RELEASE],
+    "flags": Ignored("use setValues, valuesFiles or another key of the release"),
+    "concurrency": NoEffect("releases are installed one after another"),
+}
+_KUSTOMIZE = {"paths": [str], "buildArgs": Ignored("if they are needed, list kustomize's output under rawYaml")}
+_KUBECTL = {"defaultNamespace": str, "hooks": _HOOKS, "flags": Ignored("kubectl is not run; -n selects a namespace")}
+
+PIPELINE = {
+    "build": {
+        "artifacts": [_ARTIFACT],
+        "hooks": _BUILD_HOOKS,
+        "tagPolicy": NoEffect("images are tagged by their content"),
+        **dict.fromkeys(("local", "platforms", "insecureRegistries"), _LOCAL),
+        **dict.fromkeys(
+            ("cluster", "googleCloudBuild", "kaniko", "executionEnvironment"),
+            Ignored("images are built on this host; to build them elsewhere, use 'skaffold build'"),
+        ),
+    },
+    "manifests": {
+        "rawYaml": [str],
+        "kustomize": _KUSTOMIZE,
+        "helm": _HELM,
+        "hooks": {"before": [{"host": _HOST_HOOK}], "after": [{"host": {**_HOST_HOOK, "withChange": _RENDER}}]},
+        **dict.fromkeys(("kpt", "transform", "remoteManifests"), _RENDER),
+        **dict.fromkeys(("validate", "output"), Ignored("use 'skaffold render'")),
+    },
+    "deploy": {
+        "kubectl": {**_KUBECTL, "manifests": [str], "remoteManifests": _RENDER},
+        "kustomize": {**_KUBECTL, **_KUSTOMIZE, "path": str},
+        "helm": {**_HELM, "hooks": _HOOKS},
+        "kpt": _RENDER,
+        **dict.fromkeys(("docker", "cloudrun"), Unsupported("describe the containers in a compose.yaml")),
+        "kubeContext": Ignored("ctl dev deploys only to the local cluster; for another one, use Skaffold"),
+        **dict.fromkeys(("statusCheck", "statusCheckDeadlineSeconds", "tolerateFailuresUntilDeadline"), _STATUS),
+        "logs": NoEffect("each line is prefixed with the name of its service"),
+    },
+    "portForward": [
+        {
+            REQUIRED: ["resourceType", "resourceName", "port"],
+            **dict.fromkeys(("resourceType", "resourceName", "namespace", "port", "localPort", "address"), str),
+        }
+    ],
+    "resourceSelector": Ignored("images are replaced only in pod templates; elsewhere, write IMAGE:dev"),
+    "test": Ignored("run the tests with 'skaffold test'"),
+    "verify": Ignored("run the tests with 'skaffold verify'"),
+    "customActions": Ignored("run them with 'skaffold exec'"),
+}
+"""What profiles can change. It is checked after they are applied, so an inactive profile may contain anything."""
+
+CONFIG = {
+    "apiVersion": str,
+    "kind": str,
+    "metadata": {"name": str, "labels": dict, "annotations": dict},
+    "requires": [
+        {
+            "path": str,
+            "configs": [str],
+            "activeProfiles": [{REQUIRED: ["name"], "name": str, "activatedBy": [str]}],
+            **dict.fromkeys(("git", "googleCloudStorage", "googleCloudBuildRepoV2"), _REMOTE),
+        }
+    ],
+    **PIPELINE,
+}
+PROFILE = {
+    REQUIRED: ["name"],
+    "name": str,
+    "activation": [{"env": str, "kubeContext": str, "command": str}],
+    "requiresAllActivations": bool,
+    "patches": [{REQUIRED: ["path"], "op": str, "path": str, "from": str, "value": object}],
+    **dict.fromkeys(PIPELINE, object),
+}
+
+
+@dataclass
+class Findings:
+    """A sentence for each key that is not used, by its verdict."""
+
+    notes: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
+
+
+def check(value: Any, schema: Any, where: str, findings: Findings) -> Any:
+    """``value`` with only the keys that are used and not null. Raises CtlError, which starts with ``where``."""
+    if schema is bool:
+        if not isinstance(value, Scalar) or not isinstance(value.value, bool):
+            fail(f"{where} must be true or false")
+        return value.value
+    expected = schema if isinstance(schema, type) else type(schema)
+    if not isinstance(value, expected):
+        fail(f"{where} must be a {'string' if expected is str else 'list' if expected is list else 'mapping'}")
+    if isinstance(schema, list):
+        return [check(item, schema[0], f"{where}[{index}]", findings) for index, item in enumerate(value)]
+    if isinstance(schema, dict):
+        return _check_mapping(value, schema, where, findings)
+    if schema is str and "\0" in value:
+        fail(f"{where} must not contain a NUL character")
+    return str(value) if schema is str else value
+
+
+def _check_mapping(value: dict[str, Any], schema: dict[str, Any], where: str, findings: Findings) -> dict[str, Any]:
+    result = {}
+    for key, item in value.items():
+        path, own = f"{where}{' ' if where.endswith(':') else '.'}{key}", schema.get(key, schema.get(ANY_KEY))
+        if own is None:
+            known = sorted(schema.keys() - {REQUIRED})
+            similar = get_close_matches(str(key), known, 1)
+            remedy = f"did you mean {similar[0]}?" if similar else "remove it, or update the file with 'skaffold fix'"
+            fail(f"{path} is not a known key: {remedy}")
+        if item is None:
+            result |= {str(key): item} if schema is _STRINGS else {}
+        elif not isinstance(own, str):
+            result[str(key)] = check(item, own, path, findings)
+        elif isinstance(own, NoEffect):
+            findings.notes.append(f"{path} has no effect: {own}")
+        elif item in ("false", []):
+            continue
+        elif isinstance(own, Ignored):
+            findings.warnings.append(f"{path} is ignored: {own}")
+        else:
+            remedy = own.replace("NAME=DIR", f"{value.get('image')}=DIR")
+            findings.errors.append(f"{path} is not supported: {remedy}")
+    if missing := [key for key in schema.get(REQUIRED, ()) if not result.get(key)]:
+        fail(f"{where} needs the key {missing[0]}")
+    return result
