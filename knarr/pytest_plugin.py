@@ -51,11 +51,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("knarr_machines", "number of machines in the knarr_cluster fixture", default="0")
     parser.addini("knarr_containers", "whether pods of the knarr fixture run containers", type="bool", default=True)
     parser.addini("knarr_snapshot", "the snapshot that the cluster of the knarr fixture is a copy of", default="")
+    parser.addini("knarr_kubernetes", "the default of --knarr-kubernetes", default="")
     option = parser.getgroup("knarr").addoption
     option(
         "--knarr-no-containers", action="store_true", help="simulate the pods of the knarr fixture; needs no privileges"
     )
     option("--knarr-snapshot", metavar="DIR", help="start the cluster of the knarr fixture from this snapshot")
+    option(
+        "--knarr-kubernetes",
+        metavar="VERSION|DIR",
+        help="run Kubernetes' own control plane, as 'ctl up --kubernetes' does; empty for knarr's",
+    )
     option("--knarr-keep-failed", action="store_true", help="keep the cluster and the namespace of a failed test")
 
 
@@ -64,7 +70,13 @@ def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
     """A running cluster with the Kubernetes HTTP API, separate from that of ``knarr``; see ``knarr.Cluster``."""
     config = request.config
     nodes, machines = int(config.getini("knarr_nodes") or 1), int(config.getini("knarr_machines"))
-    cluster = api.Cluster(nodes=nodes, rest=True, machines=machines, node_specs=config.getini("knarr_node_specs"))
+    cluster = api.Cluster(
+        nodes=nodes,
+        rest=True,
+        machines=machines,
+        node_specs=config.getini("knarr_node_specs"),
+        kubernetes=_configured_kubernetes(config),
+    )
     cluster.__enter__()
     if not machines:
         remove = f"ctl --state-dir {cluster.state_dir} down --purge"
@@ -92,6 +104,14 @@ def knarr_session(request: pytest.FixtureRequest) -> Iterator[api.TemporaryClust
     del config.stash[_SESSION]
 
 
+def _configured_kubernetes(config: pytest.Config) -> str:
+    """A version, or a directory. That of the setting is relative to the rootdir."""
+    value, base = config.getoption("knarr_kubernetes"), config.invocation_params.dir
+    if value is None:
+        value, base = config.getini("knarr_kubernetes"), config.rootpath
+    return str(base / value if value and (base / str(value) / "kube-apiserver").exists() else value)
+
+
 def _configured_cluster(config: pytest.Config) -> api.TemporaryCluster:
     snapshot = None
     if flag := config.getoption("knarr_snapshot"):
@@ -104,6 +124,7 @@ def _configured_cluster(config: pytest.Config) -> api.TemporaryCluster:
         not is_hollow,
         node_specs=config.getini("knarr_node_specs"),
         snapshot=snapshot,
+        kubernetes=_configured_kubernetes(config),
     )
     cluster.project_dir = config.rootpath
     return cluster

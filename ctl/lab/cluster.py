@@ -18,10 +18,13 @@ from typing import TYPE_CHECKING, Any, Self
 
 from ctl.client.context import environment_for
 from ctl.lib.errors import CtlError, explain
+from ctl.local.host.clients import client_of
 from ctl.local.host.port_offset import free_offset, release_offset
 from ctl.local.host.ports import PORT_OFFSETS
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
+from ctl.local.upstream.download import resolve_programs
 
 if TYPE_CHECKING:
     from control.client import Client
@@ -43,6 +46,8 @@ class Cluster:
     planes, unless ``control_planes`` is another number. They always serve the HTTP API, and restart components.
 
     ``node_specs``: the sizes, labels and taints of the nodes, as values of ``ctl up --node-spec``.
+
+    ``kubernetes``: a version or a directory, to run Kubernetes' own control plane as ``ctl up --kubernetes`` does.
     """
 
     def __init__(
@@ -54,11 +59,15 @@ class Cluster:
         machines: int = 0,
         control_planes: int = 0,
         node_specs: Sequence[str] = (),
+        kubernetes: str | Path | None = None,
     ) -> None:
+        if machines and kubernetes:
+            raise CtlError("'kubernetes' is for a cluster on one host: omit it, or omit 'machines'")
+        self._kubernetes_dir, self.kubernetes_version = resolve_programs(kubernetes)
         self.node_specs = [node_specs] if isinstance(node_specs, str) else list(node_specs)
         if machines and node_specs:
             raise CtlError("'node_specs' is for the nodes of one host: omit it, or omit 'machines'")
-        self.nodes, self.rest, self.restart = machines or nodes, rest, restart
+        self.nodes, self.rest, self.restart = machines or nodes, rest or bool(kubernetes), restart
         self.machines, self.control_planes = machines, control_planes
         if machines and nodes > 1:
             raise CtlError("each machine has one node: specify either 'nodes' or 'machines'")
@@ -102,6 +111,8 @@ class Cluster:
         flags = ["--rest" if self.rest else "--no-rest"]
         flags.append("--restart" if self.restart else "--no-restart")
         flags += [f"--node-spec={text}" for text in self.node_specs]
+        if self._kubernetes_dir:
+            flags.append(f"--kubernetes={self._kubernetes_dir}")
         return self.ctl("up", f"--port-offset={self.port_offset}", f"--nodes={self.nodes}", *flags)
 
     def close(self) -> None:
@@ -168,7 +179,7 @@ class Cluster:
             planes = self._lab.planes()
             servers = [read_settings(plane.layout).at(plane.address, "apiserver") for plane in planes]
             return Client(servers, tls=self._pick_machine().layout.admin_tls())
-        return Client(read_settings(self.layout).address("apiserver"), tls=self.layout.admin_tls())
+        return client_of(LocalCluster.load(self.layout))
 
     @property
     def kubeconfig(self) -> Path:

@@ -8,6 +8,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -19,10 +20,10 @@ from ctl.client.context import RUNTIME_CHOICES
 from ctl.lib import defaults
 from ctl.lib.errors import CtlError
 from ctl.local.state.layout import Layout
-from ctl.testkit.keeper import KEEP, READY, STATE, STOP, WARNINGS
+from ctl.testkit.keeper import KEEP, POLL_S, READY, STATE, STOP, WARNINGS
 from ctl.testkit.namespace import Namespace
 from ctl.testkit.options import Options, resolve_options
-from ctl.testkit.rest import RestClient
+from ctl.testkit.rest import TIMEOUT_S, RestClient
 from knarr.linux.compat import spawn_session
 
 PREFIX = "knarr-test-"
@@ -51,6 +52,8 @@ class TemporaryCluster:
             ``["cpu=2", "2:memory=512Mi,label=zone=b"]``.
         snapshot: a directory that :meth:`save` has written. The cluster starts as a copy of it, which also sets the
             defaults of the other arguments.
+        kubernetes: a version such as ``"1.33"``, or a directory with its programs, to run Kubernetes' own control
+            plane as ``ctl up --kubernetes`` does. A version is downloaded here, once.
 
     Example::
 
@@ -65,8 +68,12 @@ class TemporaryCluster:
         *,
         node_specs: Sequence[str] = (),
         snapshot: str | os.PathLike[str] | None = None,
+        kubernetes: str | os.PathLike[str] | None = None,
     ) -> None:
-        options = resolve_options(nodes, containers, node_specs, snapshot)
+        options = resolve_options(nodes, containers, node_specs, snapshot, kubernetes)
+        self._programs = {"kubernetes_dir": options.kubernetes_dir, "kubernetes_version": options.kubernetes_version}
+        self.kubernetes_version = options.kubernetes_version
+        """The version of Kubernetes' control plane, such as ``"1.33.2"``; empty for knarr's."""
         self.nodes, self.containers = options.nodes, options.containers
         self._node_specs, self._snapshot = options.node_specs, options.snapshot
         self._kept: set[str] = set()  # the names of namespaces
@@ -121,7 +128,7 @@ class TemporaryCluster:
     def _start_keeper(self, status: int) -> None:
         """Start the keeper, which inherits the locks on its output files."""
         images = Path(os.environ.get("KNARR_STATE_DIR") or defaults.STATE_DIR).absolute()
-        options = Options(self.nodes, self.containers, self._node_specs, self._snapshot)
+        options = Options(self.nodes, self.containers, self._node_specs, self._snapshot, **self._programs)
         arguments = {"owner": self._owner, "options": asdict(options), "images": str(images)}
         argv = [sys.executable, "-P", "-m", "ctl.testkit.keeper", str(self._directory), json.dumps(arguments)]
         with self._keeper_log.open("ab") as log:
@@ -144,7 +151,7 @@ class TemporaryCluster:
         """
         if not self.kubeconfig.exists():
             raise CtlError("the test cluster is not running: call start() before save()")
-        cluster = {"containers": self.containers, "nodes": self.nodes, "node_specs": self._node_specs}
+        cluster = {"containers": self.containers, "nodes": self.nodes, "node_specs": self._node_specs, **self._programs}
         argv = [sys.executable, "-P", "-m", "ctl.testkit.snapshots.save", str(self.state_dir)]
         argv += [str(Path(directory).resolve()), json.dumps({"cluster": cluster, "resume": resume})]
         result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
@@ -229,6 +236,8 @@ class TemporaryCluster:
         name = f"{re.sub('[^a-z0-9]+', '-', prefix.lower())[:40].strip('-') or 'test'}-{os.urandom(4).hex()}"
         api = RestClient(Layout(self.state_dir))
         api.request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+        if self.kubernetes_version:
+            self._wait_for_defaults(api, name)
         namespace = Namespace(self, name)
         self.namespaces.append(namespace)
         try:
@@ -238,6 +247,16 @@ class TemporaryCluster:
             namespace.close()
             if name not in self._kept:
                 self._delete_namespace(api, name)
+
+    @staticmethod
+    def _wait_for_defaults(api: RestClient, name: str) -> None:
+        """Kubernetes refuses the pods of a new namespace until a controller has created its service account."""
+        deadline = time.monotonic() + TIMEOUT_S
+        for path in ("serviceaccounts/default", "configmaps/kube-root-ca.crt"):
+            while api.request("GET", f"/api/v1/namespaces/{name}/{path}") is None:
+                if time.monotonic() > deadline:
+                    raise CtlError(f"kube-controller-manager has not created {path} in the namespace {name}")
+                time.sleep(POLL_S)
 
     @staticmethod
     def _delete_namespace(api: RestClient, name: str) -> None:

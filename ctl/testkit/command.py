@@ -32,6 +32,12 @@ def test_cluster(
     nodes: int = cli.option(
         "--nodes", type=cli.at_least(1), default=1, metavar="N", help="Number of nodes; default 1."
     ),
+    kubernetes: str = cli.option(
+        "--kubernetes",
+        default="",
+        metavar="VERSION|DIR",
+        help="Run Kubernetes' own control plane, as 'ctl up --kubernetes' does.",
+    ),
     snapshot: Path | None = cli.option(
         "--snapshot", type=cli.PATH, metavar="DIR", help="Start with a copy of the cluster that was saved in DIR."
     ),
@@ -58,6 +64,7 @@ def test_cluster(
     """
     command = [*words[1:]] if [*words[:1]] == ["--"] else [*words]
     shaping = {"--nodes": nodes > 1, "--node-spec": node_specs, "--snapshot": snapshot, "--save": save}
+    shaping["--kubernetes"] = kubernetes
     if remove:
         refuse_with("--remove", {**shaping, "--no-containers": no_containers, "--envtest": envtest, "COMMAND": command})
         TemporaryCluster.remove(remove)
@@ -75,7 +82,9 @@ def test_cluster(
         if not no_containers and not os.path.lexists(context.state_dir):
             cli.echo(f"warning: the test cluster starts without your images: there is no {context.state_dir}", err=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    cluster = TemporaryCluster(nodes, not no_containers, node_specs=node_specs or (), snapshot=snapshot)
+    cluster = TemporaryCluster(
+        nodes, not no_containers, node_specs=node_specs or (), snapshot=snapshot, kubernetes=kubernetes
+    )
     with ExitStack() as stack:
         with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
             stack.enter_context(cluster)

@@ -30,6 +30,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from ctl.local.state.settings import Settings
+
 POLL_S = 0.02
 START_TIMEOUT_S = 300.0
 PYTHON = (sys.executable, "-P", "-m")
@@ -47,7 +49,7 @@ def control_plane(layout: Layout, options: Options, is_cancelled: Callable[[], b
         argv = [*PYTHON, "knarr.forks", *COMMON_MODULES, "." * COMMAND_LINE_BYTES]
         forks = stack.enter_context(closing(ForkServer(argv, environment)))
         store, peer, grpc, rest = (stack.enter_context(_reserve_address()) for _ in range(4))
-        _create_state(layout, options)
+        create_state(layout, options, hollow.settings(options.nodes))
         (layout.state_dir / hollow.STORE_URL).write_text(f"https://{store}")
         forks.read_ready()
         commands = {
@@ -57,10 +59,21 @@ def control_plane(layout: Layout, options: Options, is_cancelled: Callable[[], b
         }
         pids = {name: stack.enter_context(_run(forks, layout, name, argv)) for name, argv in commands.items()}
         _write_configs(layout, grpc, rest)
-        _wait_until_ready(layout, pids, options.nodes, is_cancelled)
-        if options.node_specs:
-            _mark_nodes(layout, grpc, options)
+        wait_for_nodes(layout, pids, options, is_cancelled)
         yield
+
+
+def node_flags(options: Options) -> list[str]:
+    """The flags of the hollow nodes, other than their number."""
+    numbers = range(1, options.nodes + 1) if options.node_specs else ()
+    return ["--no-taint", *(f"--capacity={spec_of(options.node_specs, number).capacity_text}" for number in numbers)]
+
+
+def wait_for_nodes(layout: Layout, pids: dict[str, int], options: Options, is_cancelled: Callable[[], bool]) -> None:
+    """Wait until the nodes are ready, and give them their labels and taints. Raises CtlError."""
+    _wait_until_ready(layout, pids, options.nodes, is_cancelled)
+    if options.node_specs:
+        _mark_nodes(layout, options)
 
 
 @contextmanager
@@ -98,10 +111,8 @@ def _controllers(layout: Layout, server: str, options: Options) -> list[str]:
         return [name, f"--server={server}", f"--listen={LOOPBACK}:0", *files]
 
     ca = layout.tls("ca")
-    numbers = range(1, options.nodes + 1) if options.node_specs else ()
-    sizes = [f"--capacity={spec_of(options.node_specs, number).capacity_text}" for number in numbers]
     return [
-        *("control", *component("hollow"), f"--nodes={options.nodes}", "--no-taint", *sizes, "+"),
+        *("control", *component("hollow"), f"--nodes={options.nodes}", *node_flags(options), "+"),
         *(*component("scheduler"), "+"),
         *(*component("controllers"), f"--cluster-signing-cert-file={ca.cert}", f"--cluster-signing-key-file={ca.key}"),
     ]
@@ -122,27 +133,27 @@ def _run(forks: ForkServer, layout: Layout, name: str, argv: list[str]) -> Itera
         forks.reap(pid)
 
 
-def _create_state(layout: Layout, options: Options) -> None:
+def create_state(layout: Layout, options: Options, settings: Settings) -> None:
+    """Create the keys and certificates, and restore the snapshot if there is one. Raises CtlError, OSError."""
     from ctl.local.state.pki import ensure_key, ensure_pki  # imported while the fork server starts
 
-    settings = hollow.settings(options.nodes)
     if options.snapshot:
         from ctl.testkit.snapshots.metadata import read_metadata
         from ctl.testkit.snapshots.restore import restore_objects
 
         restore_objects(Path(options.snapshot), read_metadata(Path(options.snapshot)), layout, lambda _: settings)
     ensure_pki(layout.pki, settings)
-    ensure_key(layout.signing_key)
+    ensure_key(layout.signing_key, is_rsa=settings.control_plane.is_upstream)
 
 
-def _mark_nodes(layout: Layout, server: str, options: Options) -> None:
+def _mark_nodes(layout: Layout, options: Options) -> None:
     import asyncio
 
     from control.client import Client
     from ctl.local.host.node_marks import mark_nodes
 
     async def mark() -> None:
-        async with Client(server, tls=layout.admin_tls()) as client:
+        async with Client.from_config(layout.config) as client:
             await mark_nodes(client, [f"hollow-{index + 1}" for index in range(options.nodes)], options.node_specs)
 
     asyncio.run(mark())
@@ -172,9 +183,9 @@ def _wait_until_ready(layout: Layout, pids: dict[str, int], nodes: int, is_cance
                 return
         for name, pid in pids.items():
             if _has_exited(pid):
-                raise CtlError(f"{name} has exited:\n{_log_tail(layout, name)}")
+                raise CtlError(f"{name} has exited:\n{log_tail(layout, name)}")
         if time.monotonic() > deadline:
-            raise CtlError(f"the cluster is not ready after {START_TIMEOUT_S:g}s:\n{_log_tail(layout, 'apiserver')}")
+            raise CtlError(f"the cluster is not ready after {START_TIMEOUT_S:g}s:\n{log_tail(layout, 'apiserver')}")
         time.sleep(POLL_S)
 
 
@@ -188,7 +199,8 @@ def _is_ready(node: dict[str, Any]) -> bool:
     return any(item["type"] == "Ready" and item["status"] == "True" for item in conditions)
 
 
-def _log_tail(layout: Layout, name: str) -> str:
-    from ctl.local.host.processes import log_tail
+def log_tail(layout: Layout, name: str) -> str:
+    """The last lines of a component's log."""
+    from ctl.local.host import processes
 
-    return "\n".join(log_tail(layout.log(name)))
+    return "\n".join(processes.log_tail(layout.log(name)))

@@ -1,5 +1,6 @@
 """What a cluster without containers has in place of the stored settings of ``ctl up``."""
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ctl.local.state.layout import Layout
@@ -12,11 +13,15 @@ STORE_URL = "store-url"
 """The file in the state directory with the store's URL for clients."""
 
 
-def settings(nodes: int) -> "Settings":
+def settings(nodes: int, kubernetes_dir: str = "", kubernetes_version: str = "") -> "Settings":
     """The settings for the cluster's certificates and backups."""
     from ctl.local.state.settings import Settings
 
-    return Settings("control-plane", LOOPBACK, hollow=nodes)
+    common = Settings("control-plane", LOOPBACK, hollow=nodes)
+    if not kubernetes_dir:
+        return common
+    upstream = replace(common, kubernetes_dir=kubernetes_dir, kubernetes_version=kubernetes_version)
+    return replace(upstream, rest=True, tokens=True, has_node=False)
 
 
 def store_url(layout: Layout) -> str:

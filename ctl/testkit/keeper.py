@@ -61,6 +61,10 @@ def main(directory: Path, owner: int, options: Options, images: str) -> None:
                 verify_snapshot(Path(options.snapshot), read_metadata(Path(options.snapshot)), Path(images))
             if options.containers:
                 stack.enter_context(_with_containers(layout, options, Path(images), warnings.append))
+            elif options.kubernetes_dir:
+                from ctl.testkit import upstream
+
+                stack.enter_context(upstream.control_plane(layout, options, is_stopped, warnings.append))
             else:
                 stack.enter_context(control_plane(layout, options, is_stopped))
             if options.snapshot:
@@ -101,7 +105,14 @@ def _with_containers(layout: Layout, options: Options, images: Path, warn: Calla
 
     layout.state_dir.mkdir()
     layout.lock.touch()  # marks the directory as knarr's
-    cluster = Cluster(options.nodes, rest=True, state_dir=layout.state_dir, restart=True, node_specs=options.node_specs)
+    cluster = Cluster(
+        options.nodes,
+        rest=True,
+        state_dir=layout.state_dir,
+        restart=True,
+        node_specs=options.node_specs,
+        kubernetes=options.kubernetes_dir,
+    )
     settings = Settings(node_name_of(os.uname().nodename), "", nodes=options.nodes)
     try:
         if options.snapshot:

@@ -22,7 +22,7 @@ from ctl.lib.errors import CtlError, explain
 from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from ctl.testkit import report
 from ctl.testkit.environment import apply_variables
-from ctl.testkit.pull_policy import policy_objects
+from ctl.testkit.pull_policy import apply_arguments
 
 if TYPE_CHECKING:
     from control.client import Client
@@ -38,6 +38,7 @@ class _Cluster(Protocol):
     """What a namespace needs of its ``TemporaryCluster``."""
 
     containers: bool
+    kubernetes_version: str
     project_dir: Path | None
 
     @property
@@ -111,8 +112,12 @@ class Namespace:
             dockerfile = base / name
         flags += _flags(file=dockerfile and os.fspath(dockerfile), target=target)
         self.ctl("image", "build", f"--tag={tag}", *flags, _join(base, context))
-        # Server-side, because parallel workers may create the same objects.
-        self.ctl("apply", "--server-side", "--filename=-", stdin=_to_stream(policy_objects(tag)))
+        self._prefer_local(tag)
+
+    def _prefer_local(self, image: str) -> None:
+        __tracebackhide__ = True
+        flags, objects = apply_arguments(image, bool(self._cluster.kubernetes_version))
+        self.ctl("apply", *flags, "--filename=-", stdin=_to_stream(objects))
 
     def apply(
         self,
@@ -202,7 +207,7 @@ class Namespace:
         for text in chart["warnings"]:
             warnings.warn(text, stacklevel=3)
         for image in chart["local_images"]:
-            self.ctl("apply", "--server-side", "--filename=-", stdin=_to_stream(policy_objects(image)))
+            self._prefer_local(image)
         objects = []
         for step in chart["steps"]:
             stream = _to_stream(step["objects"])

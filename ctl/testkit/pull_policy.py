@@ -2,6 +2,7 @@
 
 Otherwise they would fail to pull it, or run a registry's image of that name instead. An admission policy changes the
 pods, so it does not matter whether a manifest, a chart or an operator creates them.
+Kubernetes has such policies only from 1.36, so with its control plane the kubelets read a list of these images instead.
 """
 
 import json
@@ -23,6 +24,16 @@ def spellings(tag: str) -> list[str]:
     name = name.removesuffix(":latest")
     suffixes = [""] if ":" in name.rpartition("/")[2] else ["", ":latest"]
     return [prefix + name + suffix for prefix in prefixes for suffix in suffixes]
+
+
+def apply_arguments(tag: str, is_upstream: bool) -> tuple[list[str], list[dict[str, Any]]]:
+    """The flags and objects of the ``ctl apply`` for an image. Server-side, for parallel workers."""
+    if not is_upstream:
+        return ["--server-side"], policy_objects(tag)
+    key = sha256(tag.encode()).hexdigest()[:12]
+    metadata = {"name": "knarr-built-images", "namespace": "kube-system"}
+    entry = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {key: " ".join(spellings(tag))}}
+    return ["--server-side", f"--field-manager={key}"], [entry]  # one manager would replace the other entries
 
 
 def policy_objects(tag: str) -> list[dict[str, Any]]:

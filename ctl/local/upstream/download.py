@@ -72,6 +72,16 @@ def resolve_binaries(value: str) -> Binaries:
         raise CtlError(f"{err}\nThe cached download is damaged. Remove {cache / tag} to download it again.") from err
 
 
+def resolve_programs(kubernetes: str | os.PathLike[str] | None) -> tuple[str, str]:
+    """The directory and the version for an argument of the Python API; both empty for knarr's control plane."""
+    if not kubernetes:
+        return "", ""
+    if not isinstance(kubernetes, str | os.PathLike):
+        raise CtlError(f'kubernetes must be a string such as "1.33", or a path, not {kubernetes!r}')
+    directory, version = resolve_binaries(os.fspath(kubernetes))
+    return str(directory), str(version)
+
+
 def _newest_cached(cache: Path, minor: str) -> str | None:
     suffixes = (path.name.removeprefix(f"v{minor}.") for path in cache.glob(f"v{minor}.*"))
     patches = [int(suffix) for suffix in suffixes if suffix.isdecimal()]
@@ -138,23 +148,20 @@ def _has_checksum(path: Path, checksum: str) -> bool:
 
 
 def _download_program(url: str, path: Path, checksum: str) -> None:
-    digest, label = hashlib.sha256(), f"  {path.name:<24}"
+    digest, label, is_terminal = hashlib.sha256(), f"  {path.name:<24}", sys.stderr.isatty()
     with replacing(path, 0o755) as file:
         try:
             for chunk, total in _fetch(url):
                 file.write(chunk)
                 digest.update(chunk)
-                _show_on_terminal(label + format_bar(file.tell(), total or file.tell()))
+                if is_terminal:
+                    bar = format_bar(file.tell(), total or file.tell())
+                    print(ERASE + label + bar, end="", file=sys.stderr, flush=True)
         finally:
-            _show_on_terminal("")
+            print(ERASE if is_terminal else "", end="", file=sys.stderr)
         if digest.hexdigest() != checksum:
             raise _download_error(url, f"its SHA-256 checksum is {digest.hexdigest()}, but should be {checksum}")
         print(f"{label}{file.tell() / 1e6:.0f} MB, checksum verified", file=sys.stderr)
-
-
-def _show_on_terminal(line: str) -> None:
-    if sys.stderr.isatty():
-        print(ERASE + line, end="", file=sys.stderr, flush=True)
 
 
 def _fetch_checksum(url: str) -> str:

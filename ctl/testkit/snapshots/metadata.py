@@ -15,7 +15,8 @@ from pathlib import Path
 from ctl.lib.errors import CtlError
 from ctl.local.backup.checksums import Checksum, is_checksums
 
-FORMAT = 1
+FORMAT = 2
+"""Format 2 adds Kubernetes' control plane. Other snapshots are written as format 1, which earlier releases read."""
 METADATA, BACKUP, VOLUMES = "snapshot.json", "backup.tar", "volumes"
 
 
@@ -36,11 +37,15 @@ class Snapshot:
     """The IDs of the user's images when the saved cluster started, by name: see ``ctl.testkit.images``."""
     files: dict[str, Checksum] = field(default_factory=dict)
     """All other files of the snapshot. Earlier releases wrote neither this field nor ``user_images``."""
+    kubernetes_dir: str = ""
+    kubernetes_version: str = ""
+    """The programs of Kubernetes that it ran; empty for knarr's control plane."""
 
 
 def write_metadata(directory: Path, snapshot: Snapshot) -> None:
     """Write ``snapshot.json``. Raises OSError."""
-    (directory / METADATA).write_text(json.dumps({"format": FORMAT, **asdict(snapshot)}, indent=2) + "\n")
+    version = FORMAT if snapshot.kubernetes_version else 1
+    (directory / METADATA).write_text(json.dumps({"format": version, **asdict(snapshot)}, indent=2) + "\n")
 
 
 def read_metadata(directory: Path) -> Snapshot:
@@ -73,7 +78,8 @@ def read_metadata(directory: Path) -> Snapshot:
             ):
                 images, files = stored.get("user_images", {}), stored.get("files", {})
                 if isinstance(images, dict) and is_checksums(files):
-                    return Snapshot(containers, nodes, specs, ready, volumes, ports, images, files)
+                    programs = str(stored.get("kubernetes_dir", "")), str(stored.get("kubernetes_version", ""))
+                    return Snapshot(containers, nodes, specs, ready, volumes, ports, images, files, *programs)
     raise CtlError(f"{directory / METADATA} is damaged: {remedy}")
 
 

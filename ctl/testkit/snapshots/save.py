@@ -46,7 +46,8 @@ def save(layout: Layout, destination: Path, snapshot: Snapshot, resume: bool) ->
         else:
             store = partial.with_name(archive.STORE)
             asyncio.run(save_to([hollow.store_url(layout)], layout.tls(STORE_CLIENT), store))
-            archive.pack(partial / BACKUP, LocalCluster(layout, hollow.settings(snapshot.nodes)), store)
+            settings = hollow.settings(snapshot.nodes, snapshot.kubernetes_dir, snapshot.kubernetes_version)
+            archive.pack(partial / BACKUP, LocalCluster(layout, settings), store)
         if layout.purging.exists() or not layout.pki.exists():  # its owner was killed, so files may have been missed
             raise CtlError("the cluster was removed while it was being saved")
         write_metadata(partial, replace(snapshot, files=record_files(partial)))
