@@ -1,12 +1,27 @@
 """Previews the Helm releases of an application, to find their images, and lists the files to watch for them."""
 
+import json
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from ctl.client.objects.charts import CHART_FILE, Release, is_chart, read_chart
+from ctl.client.helm.program import HelmError, run_helm
+from ctl.client.objects.charts import (
+    CHART_FILE,
+    NO_CLUSTER,
+    MissingDependencies,
+    Preview,
+    Release,
+    in_namespace,
+    is_chart,
+    preview,
+    with_name,
+)
+from ctl.client.objects.manifests import Rendered, read_manifests
 from ctl.dev.workloads import CHART, add_metadata
+from ctl.lib.errors import fail
 from ctl.projects.build.context import find_dockerfile
-from ctl.projects.compose.progress import warn
+from ctl.projects.compose.progress import report_progress
 from ctl.projects.compose.schema import Data
 from ctl.projects.watch.rules import ALL_FILES
 
@@ -15,14 +30,39 @@ CHART_SUBDIRECTORIES = ("templates", "charts", "crds", "files")
 
 
 def read_releases(releases: Sequence[Release], sources: set[Path]) -> tuple[list[Data], list[Release]]:
-    """The objects of all releases, and the releases with their names. Raises CtlError."""
-    documents = []
-    for number, release in enumerate(releases, 1):
-        sources.update(_sources(release))
-        for document in read_chart(Path(release.chart), release, warn):
+    """The objects of all releases, and the releases with their names. Raises CtlError.
+
+    The objects of crds/ do not get ``CHART``. They are applied like manifests, because an upgrade ignores them.
+    """
+    sources.update(path for release in releases for path in _sources(release))
+    named = [*map(with_name, releases)]
+    documents: list[Data] = []
+    for number, release in enumerate(named, 1):
+        if any((other.namespace, other.name) == (release.namespace, release.name) for other in named[number:]):
+            fail(f"two Helm releases are named {release.name}: omit --release, or give each chart its own name")
+        definitions, objects = _preview_with_dependencies(release)
+        if definitions:
+            text = Rendered(f"the CRDs of {release.chart}", "\n".join(map(json.dumps, definitions)))
+            documents += [manifest.known_fields() for manifest in read_manifests([text], validation="warn")]
+        for document in objects:
             add_metadata(document, "annotations", CHART, str(number))
-            documents.append(document)
-    return documents, [*releases]
+        documents += in_namespace(objects, release.namespace)  # helm reports unknown kinds
+    return documents, named
+
+
+def _preview_with_dependencies(release: Release) -> Preview:
+    try:
+        return preview(release)
+    except MissingDependencies:
+        if release.kubeconfig == NO_CLUSTER or not Path(release.chart).is_dir():  # a dry run changes no files
+            raise
+    command = f"helm dependency build {shlex.quote(release.chart)}"
+    report_progress(f"Running: {command}")
+    try:
+        run_helm(["dependency", "build", "--", release.chart], release.kubeconfig)
+    except HelmError as err:
+        fail(f"the dependencies of {release.chart} are missing: {err}\nFix that, and run: {command}")
+    return preview(release)
 
 
 def _sources(release: Release) -> list[Path]:

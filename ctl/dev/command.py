@@ -5,6 +5,7 @@ import signal
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from hashlib import sha256
 from os import fsencode
 from pathlib import Path
@@ -152,6 +153,7 @@ def _take_down(
 ) -> None:
     """Delete the project in one ``place``, or in both."""
     from ctl.dev.existing import find_engine, find_project
+    from ctl.dev.helm.ownership import uninstall
     from ctl.dev.placement import ENGINE, PODS
     from ctl.dev.web_status import WebStatus
     from ctl.projects.watch.images import Images
@@ -159,7 +161,8 @@ def _take_down(
     WebStatus(client, objects.project, origin.namespace).delete()  # of a command that was killed
     engine = find_engine(context, origin)
     was_on_engine = engine and place != PODS and engine.remove_all(find_project(Selection()), with_claims)
-    was_on_pods = place != ENGINE and run_blocking(objects.delete_all(with_claims))
+    uninstall_releases = partial(uninstall, kubeconfig=context.layout.kubeconfig)
+    was_on_pods = place != ENGINE and run_blocking(objects.delete_all(with_claims, uninstall_releases))
     if not was_on_engine and not was_on_pods:
         report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
     used = run_blocking(objects.images_in_use()) | (engine.images_in_use() if engine else set())

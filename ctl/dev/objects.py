@@ -8,30 +8,32 @@ Every edit converges. Removed objects are deleted first, because a new one may n
 those that were removed while no loop was running. An object with a changed immutable field is deleted and created
 again, unless that could delete data.
 
-The objects after a Helm hook wait until it has completed. An operator's objects may need its own webhooks, which
-respond only once its pods are ready. Such objects are postponed and tried again, while the edit loop goes on reporting
-the state of the pods.
+An operator's objects may need its own webhooks, which respond only once its pods are ready. Such objects are postponed
+and tried again, while the edit loop goes on reporting the state of the pods.
+
+helm applies the objects of charts (``helm/releases.py``). ``make_way`` lets their edits converge too.
 """
 
 import re
 import time
 from base64 import b64encode
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from control.api.kinds import KNOWN, by_message
-from control.api.meta import ApiObject, condition_is
+from control.api.kinds import KNOWN, UnknownKind, by_kind, by_message
+from control.api.meta import ApiObject
 from control.api.pods.images import images_of, workload_kinds
 from control.api.serialization.decode import from_json
 from control.api.serialization.documents import Manifest
 from control.api.serialization.encode import to_json
 from control.client import Client, errors
-from control.commands.apply import LAST_APPLIED, apply_one
-from ctl.client.objects.charts import hook_position, is_awaited
+from control.commands.apply import LAST_APPLIED
+from ctl.client.helm.history import is_revision
 from ctl.client.objects.deletion import wait_until_gone
 from ctl.client.objects.targets import Target
 from ctl.dev import claims
+from ctl.dev.large_objects import apply_any_size, last_applied, patch_between
 from ctl.dev.origin import ORIGIN, Origin, directory_of
 from ctl.dev.workloads import (
     CHART,
@@ -68,16 +70,12 @@ _IMMUTABLE = re.compile("immutable|may not change")
 
 
 def in_apply_order(documents: Sequence[Data]) -> list[Data]:
-    """What others need first, then workloads, their webhooks, and the objects of the application's own kinds. Pure.
-
-    Charts follow the other objects, which their hooks may need.
-    """
+    """What others need first, then workloads, their webhooks, and the objects of the application's own kinds. Pure."""
     is_own = defined_by(documents)
 
     def rank(document: Data) -> tuple[object, ...]:
         kind = document["kind"]
-        stage = (int(chart), *hook_position(document)) if (chart := _chart_of(document)) else ()
-        return kind not in SHARED_KINDS, stage, is_own(document), kind in WEBHOOK_KINDS, bool(template_of(document))
+        return kind not in SHARED_KINDS, is_own(document), kind in WEBHOOK_KINDS, bool(template_of(document))
 
     return sorted(documents, key=rank)
 
@@ -90,10 +88,8 @@ class Objects:
         self._annotation = origin.annotation() if origin else ""
         self._former_ids: set[str] = set()
         """The IDs that the project had before its directory was moved."""
-        self._queue: list[tuple[Data, bool]] = []
-        """The documents that are still to be handled, and whether each must be applied."""
-        self._hook: Data | None = None
-        """The hook for which the queue waits."""
+        self.has_found_charts = False
+        """Whether ``recover`` has found a Helm release or its objects."""
         self._applied: dict[Key, tuple[type, Data | None]] = {}
         """The class and the last document of each object that this process has applied."""
         self._postponed: dict[Key, Data] = {}
@@ -112,8 +108,8 @@ class Objects:
     async def recover(self, documents: Sequence[Data], defined: Collection[Key]) -> None:
         """Find the objects of earlier runs, also before a move. ``apply`` deletes those that are not ``defined``."""
         for document in documents:
-            found = [await self._find(type(obj := from_json(document)), key_of(document))]
-            if isinstance(obj, StatefulSet):
+            found = [await self.find(document)]
+            if document["kind"] == "StatefulSet" and isinstance(obj := from_json(document, unknown=[]), StatefulSet):
                 found += [claim for claim in await self._claims(obj) if claims.is_named_by(claim, obj)]
             for live in filter(None, found):
                 name = (document["metadata"].get("labels") or {}).get(PART_OF)
@@ -123,17 +119,19 @@ class Objects:
                     live, is_same_directory_name or live.metadata.labels.get(PART_OF, "") == name
                 )
         unselected = {*defined} - {*map(key_of, documents)}
-        for obj in await self._own_objects():
+        for obj in await self.own_objects():
             is_applied = LAST_APPLIED in obj.metadata.annotations  # a controller may have copied the label to it
-            if is_applied and not obj.metadata.ownerReferences and _key(obj) not in unselected:
-                self._applied.setdefault(_key(obj), (type(obj), None))
+            if CHART in obj.metadata.annotations or is_revision(obj):
+                self.has_found_charts = True
+            elif is_applied and not obj.metadata.ownerReferences and key_of_object(obj) not in unselected:
+                self._applied.setdefault(key_of_object(obj), (type(obj), None))
 
-    async def _own_objects(self) -> list[Any]:
+    async def own_objects(self) -> list[Any]:
         """The objects with the project's label, after taking over those from before its directory was renamed."""
         found, former_ids = await self._labeled(PROJECT), {*self._former_ids}
         for obj in found:
             await self._adopt_if_moved(obj, False)
-        return [*filter(self._owns, found if self._former_ids == former_ids else await self._labeled(PROJECT))]
+        return [*filter(self.owns, found if self._former_ids == former_ids else await self._labeled(PROJECT))]
 
     async def _adopt_if_moved(self, live: ApiObject, has_same_name: bool) -> None:
         owner, annotation = live.metadata.labels.get(PROJECT), live.metadata.annotations.get(ORIGIN, "")
@@ -156,63 +154,84 @@ class Objects:
 
         ``is_converted``: the user has not chosen the names, so an object of another origin must not be changed.
         """
-        self._queue, self._hook, self._postponed = [], None, {}
+        self._postponed = {}
         ordered, pending = in_apply_order(documents), {}
         for document in ordered:  # check all first, so that a conflict changes nothing
             key = key_of(document)
             if checks_all or self._applied.get(key, (None, None))[1] != document:
-                live = await self._find(type(from_json(document)), key)
-                self._check_owner(document, live, is_converted)
+                live = await self.find(document)
+                self.check_owner(document, live, is_converted)
                 pending[key] = document, live
         for key in sorted(self._applied.keys() - {*map(key_of, documents)} - self.kept):
             if live := await self._find(self._applied[key][0], key):
-                await self._delete_if_owned(live, with_claims=False)
-                if key.kind == "Service" and self._owns(live) and RESOURCE_POLICY not in live.metadata.annotations:
+                await self.delete_if_owned(live, with_claims=False)
+                if key.kind == "Service" and self.owns(live) and RESOURCE_POLICY not in live.metadata.annotations:
                     await self._wait_until_gone(live, key)
             del self._applied[key]
         for key, (document, live) in pending.items():
             if is_converted and live is None and document["kind"] in OTHER_KIND:
                 other = await self._find(OTHER_KIND[document["kind"]], key)
-                if self._owns(other):
-                    await self._delete_if_owned(other, with_claims=False)
-            if key.kind == "Service" and self._owns(live):
-                others = (other for other, _ in pending.values() if other is not document)
-                if _allocations(to_json(live)) & {item for other in others for item in _allocations(other)}:
-                    await self._delete(live)  # two Services may swap their ports, which no order of updates allows
-                    await self._wait_until_gone(live, key)
-        self._queue = [(document, key_of(document) in pending) for document in ordered]
-        await self._apply_queue()
+                if self.owns(other):
+                    await self.delete_if_owned(other, with_claims=False)
+            if key.kind == "Service" and self.owns(live):
+                await self._free_allocations(live, (other for other, _ in pending.values() if other is not document))
+        for key, (document, _) in pending.items():
+            if problem := await self._try_to_apply(document, await self.find(document)):
+                report_progress(f"{key} is postponed until its webhook responds: {problem}")
 
-    async def _apply_queue(self) -> None:
-        """Apply documents up to a hook that has not completed. After a failure, only ``apply`` continues."""
-        if self._hook and not await self._has_completed(self._hook):
-            return
-        queue, self._queue, self._hook = self._queue, [], None
-        for index, (document, is_pending) in enumerate(queue):
+    async def make_way(
+        self, documents: Sequence[Data], deployed: Mapping[Key, Data], attempted: Mapping[Key, Data]
+    ) -> None:
+        """Make the changes that helm cannot make on its way from the ``deployed`` objects to ``documents``.
+
+        It does not replace objects, frees node ports too late, and overlooks what a failed revision has ``attempted``.
+        """
+        for key, old in {**deployed, **attempted}.items():
+            others = (item for item in documents if key_of(item) != key)
+            if key.kind == "Service" and self.owns(live := await self.find(old)):
+                await self._free_allocations(live, others)
+        for document in documents:
             key = key_of(document)
-            if is_pending:
-                live = await self._find(type(from_json(document)), key)
-                if problem := await self._try_to_apply(document, live):
-                    report_progress(f"{key} is postponed until its webhook responds: {problem}")
-            if _is_hook(document) and queue[index + 1 :] and not await self._has_completed(document):
-                report_progress(f"Waiting for the hook {key}")
-                self._queue, self._hook = queue[index + 1 :], document
-                return
+            if not self.owns(live := await self.find(document)):
+                continue
+            if live.metadata.HasField("deletionTimestamp"):
+                await self._wait_until_gone(live, key)
+            elif document != deployed.get(key) or document != attempted.get(key, document):
+                last = attempted.get(key) or deployed.get(key) or last_applied(live)
+                await self._make_way_for(document, live, last, is_overlooked=last != deployed.get(key))
 
-    async def _has_completed(self, hook: Data) -> bool:
-        if key_of(hook) in self._postponed:
-            return False
-        live = await self._find(Job if hook["kind"] == "Job" else Pod, key_of(hook))
-        return live is None or _has_ended(live, "Complete", "Succeeded")  # its ttlSecondsAfterFinished may be 0
+    async def _make_way_for(self, document: Data, live: Any, last: Data, is_overlooked: bool) -> None:
+        key = key_of(document)
+        if not self._is_recreated(live, from_json(document, unknown=[])):
+            patch, patch_type = patch_between(last, document, live)
+            # helm compares a custom resource only with its own last manifest, and all others with the live object too.
+            is_needed = is_overlooked and (by_message(live).custom or patch != patch_between({}, document, live)[0])
+            try:
+                await self._client.patch(type(live), key.name, patch, key.namespace, patch_type, dry_run=not is_needed)
+                return
+            except errors.Invalid as err:
+                if not await self._needs_replacement(document, err):
+                    return  # helm reports it
+                _require_no_data(live, err)
+            except (errors.Forbidden, errors.BadRequest, errors.InternalError):  # the upgrade may fix its webhook
+                return
+            report_progress(f"{key} replaced, because the change cannot be applied in place")
+        await self._delete(live)
+        await self._wait_until_gone(live, key)
+
+    async def _free_allocations(self, live: Any, others: Iterable[Data]) -> None:
+        """Delete a Service whose port or address another needs. Two may swap them, which no order of updates allows."""
+        if _allocations(to_json(live)) & {item for other in others for item in _allocations(other)}:
+            await self._delete(live)
+            await self._wait_until_gone(live, key_of_object(live))
 
     async def apply_postponed(self) -> None:
-        """Continue after a hook, and try the objects whose webhook did not respond, at most every ``RETRY_S``."""
-        await self._apply_queue()
+        """Try the objects whose webhook did not respond, at most every ``RETRY_S``."""
         if time.monotonic() < self._retry_at:
             return
         for key in [*self._postponed]:
             document = self._postponed.pop(key)
-            await self._try_to_apply(document, await self._find(type(from_json(document)), key))
+            await self._try_to_apply(document, await self.find(document))
 
     async def _try_to_apply(self, document: Data, live: Any) -> str:
         """Apply a document, or postpone it and return the reason."""
@@ -225,17 +244,24 @@ class Objects:
             return err.message.removeprefix("Internal error occurred: ")
         return ""
 
-    async def delete_all(self, with_claims: bool) -> bool:
-        """Delete the objects that have the project's label, and return whether there were any."""
-        found = await self._own_objects()
+    async def delete_all(self, with_claims: bool, uninstall: Callable[[list[Any]], object] | None = None) -> bool:
+        """Delete the objects that have the project's label, and return whether there were any.
+
+        ``uninstall`` gets them first, to remove the Helm releases among them.
+        """
+        found = await self.own_objects()
         if stateful_sets := [obj for obj in found if isinstance(obj, StatefulSet)]:
             for stateful_set in stateful_sets:
                 await self._mark_claims(stateful_set)
-            found = await self._own_objects()
+            found = await self.own_objects()
         # Controllers copy the label to the objects that they create, and delete these themselves.
         found = [obj for obj in found if not obj.metadata.ownerReferences]
+        if uninstall and any(map(is_revision, found)):
+            uninstall(found)
+            left = [obj for obj in await self.own_objects() if not obj.metadata.ownerReferences]  # such as its hooks
+            found = [*{key_of_object(obj): obj for obj in (*found, *left)}.values()]
         for obj in found:
-            await self._delete_if_owned(obj, with_claims)
+            await (self._delete(obj) if is_revision(obj) else self.delete_if_owned(obj, with_claims))
         return bool(found)
 
     async def images_in_use(self) -> set[str]:
@@ -251,7 +277,7 @@ class Objects:
                 return {*await self._client.workload_images()}
             for obj in objects:
                 is_leaving = obj.metadata.ownerReferences or obj.metadata.HasField("deletionTimestamp")
-                if not (is_leaving and self._owns(obj)):
+                if not (is_leaving and self.owns(obj)):
                     images |= images_of(obj)
         return images
 
@@ -272,18 +298,26 @@ class Objects:
     async def _mark_claims(self, stateful_set: StatefulSet) -> None:
         """Templates of an earlier version or directory do not give the claims the project's label."""
         for claim in await self._claims(stateful_set):
-            if not self._owns(claim) and claims.was_created_by(claim, stateful_set):
+            if not self.owns(claim) and claims.was_created_by(claim, stateful_set):
                 await self._mark(claim)
 
-    def _owns(self, obj: ApiObject | None) -> bool:
+    def owns(self, obj: ApiObject | None) -> bool:
+        """Whether an object exists and has the project's label."""
         return obj is not None and obj.metadata.labels.get(PROJECT) == self.project
+
+    async def find(self, document: Data) -> Any:
+        """The live object of a document, or None."""
+        with suppress(UnknownKind):
+            return await self._find(by_kind(document["apiVersion"], document["kind"]).message, key_of(document))
+        return None
 
     async def _find(self, cls: type, key: Key) -> Any:
         with suppress(errors.NotFound):
             return await self._client.get(cls, key.name, key.namespace) if key.name else None
         return None
 
-    def _check_owner(self, document: Data, live: Any, is_converted: bool) -> None:
+    def check_owner(self, document: Data, live: Any, is_converted: bool = False) -> None:
+        """Raise CtlError if the project must not change the ``live`` object of a document."""
         if live is None or (owner := live.metadata.labels.get(PROJECT)) == self.project:
             return
         key = key_of(document)
@@ -304,43 +338,46 @@ class Objects:
     async def _apply_one(self, document: Data, live: Any) -> None:
         key, manifest = key_of(document), self._manifest(document, live)
         self._applied[key] = type(manifest.obj), None
-        is_replaced = live is not None and (
-            (key.kind in RECREATED_KINDS and _revision(live) != _revision(manifest.obj))
-            or (_is_hook(document) and _has_ended(live, "Failed", "Failed"))
-            or (self._owns(live) and _is_headless(live) and not _is_headless(manifest.obj))  # an update keeps "None"
-        )
+        is_replaced = live is not None and self._is_recreated(live, manifest.obj)
         if is_replaced:
             await self._delete(live)
         if is_replaced or (live is not None and live.metadata.HasField("deletionTimestamp")):
             await self._wait_until_gone(live, key)
             live = None
         try:
-            _, outcome = await apply_one(self._client, manifest, "none")
+            outcome = await apply_any_size(self._client, manifest, live)
         except errors.Invalid as err:
-            if not self._owns(live) or not await self._needs_replacement(document, err):
+            if not self.owns(live) or not await self._needs_replacement(document, err):
                 raise
             _require_no_data(live, err)
             await self._delete(live)
             await self._wait_until_gone(live, key)
-            await apply_one(self._client, self._manifest(document, None), "none")
+            await apply_any_size(self._client, self._manifest(document, None), None)
             report_progress(f"{key} replaced, because the change cannot be applied in place")
         else:
             if outcome != "unchanged":
                 report_detail(f"{key} {'replaced' if is_replaced else outcome}")
         self._applied[key] = type(manifest.obj), document
 
+    def _is_recreated(self, live: Any, desired: Any) -> bool:
+        """Whether only a new object gives a change its effect."""
+        if key_of_object(live).kind in RECREATED_KINDS:
+            return _revision(live) != _revision(desired)
+        return self.owns(live) and _is_headless(live) and not _is_headless(desired)  # an update keeps "None"
+
     def _manifest(self, document: Data, live: Any) -> Manifest:
-        """What is sent for a document."""
+        result = self.with_label(document, live)
+        return Manifest(from_json(result, unknown=[]), result)
+
+    def with_label(self, document: Data, live: Any, takes_over: bool = False) -> Data:
+        """What is sent for a document. An existing object gets the label only if the project ``takes_over``."""
         kind, result = (document["apiVersion"], document["kind"]), dict(document)
-        if document["kind"] not in SHARED_KINDS and (live is None or PROJECT in live.metadata.labels):
+        if document["kind"] not in SHARED_KINDS and (live is None or takes_over or PROJECT in live.metadata.labels):
             add_metadata(result, "labels", PROJECT, self.project)
             add_metadata(result, "annotations", ORIGIN, self._annotation)
             if kind == ("apps/v1", "StatefulSet"):
                 result = claims.with_marked_claims(result, live, self.project, self._annotation)
-        if kind == ("v1", "Secret") and (texts := result.pop("stringData", None)):  # apply never removes their keys
-            encoded = {name: b64encode((text or "").encode()).decode() for name, text in texts.items()}
-            result["data"] = {**(result.get("data") or {}), **encoded}
-        return Manifest(from_json(result), result)
+        return with_encoded_data(result)
 
     async def _needs_replacement(self, document: Data, err: errors.Invalid) -> bool:
         """Whether a document that is invalid as an update would be valid for a new object."""
@@ -360,11 +397,12 @@ class Objects:
         except TimeoutError:
             fail(f"{key} is still being deleted: see 'ctl why {key}'")
 
-    async def _delete_if_owned(self, obj: ApiObject, with_claims: bool) -> None:
-        key = _key(obj)
-        if not self._owns(obj):
+    async def delete_if_owned(self, obj: ApiObject, with_claims: bool) -> None:
+        """Delete an object, or report why it is kept."""
+        key = key_of_object(obj)
+        if not self.owns(obj):
             report_progress(f"{key} kept: 'ctl dev' does not manage it")
-        elif (key.kind == CLAIM or obj.metadata.annotations.get(RESOURCE_POLICY) == "keep") and not with_claims:
+        elif is_kept(obj) and not with_claims:
             report_progress(f"{key} kept: 'ctl dev --down --volumes' deletes it with its data")
         else:
             await self._delete(obj)
@@ -382,30 +420,35 @@ class Objects:
 
 def _require_no_data(live: ApiObject, err: errors.Invalid) -> None:
     if (
-        _key(live).kind == CLAIM
+        key_of_object(live).kind == CLAIM
         or by_message(live).custom
         or (isinstance(live, StatefulSet) and claims.deletes_claims(live))
     ):
         fail(
-            f"{err.message}\nReplacing {_key(live)} could delete data. Undo the change, "
+            f"{err.message}\nReplacing {key_of_object(live)} could delete data. Undo the change, "
             "or run 'ctl dev --down --volumes', which deletes all data of the application"
         )
 
 
-def _key(obj: ApiObject) -> Key:
+def key_of_object(obj: ApiObject) -> Key:
+    """The key of a live object."""
     return Key(by_message(obj).kind, obj.metadata.namespace, obj.metadata.name)
 
 
-def _chart_of(document: Data) -> str:
-    return str((document["metadata"].get("annotations") or {}).get(CHART, ""))
+def is_kept(obj: ApiObject) -> bool:
+    """Whether only ``--down --volumes`` deletes an object."""
+    return key_of_object(obj).kind == CLAIM or obj.metadata.annotations.get(RESOURCE_POLICY) == "keep"
 
 
-def _is_hook(document: Data) -> bool:
-    return bool(_chart_of(document)) and is_awaited(document)
-
-
-def _has_ended(obj: Job | Pod, condition: str, phase: str) -> bool:
-    return condition_is(obj.status.conditions, condition) if isinstance(obj, Job) else obj.status.phase == phase
+def with_encoded_data(document: Data) -> Data:
+    """The document, without ``stringData`` if it is a Secret: a patch never removes the keys that came from there."""
+    if (document["apiVersion"], document["kind"]) != ("v1", "Secret"):
+        return document
+    from_json(result := dict(document), unknown=[])  # raises DecodeError for a value that is not a string
+    if texts := result.pop("stringData", None):
+        encoded = {name: b64encode((text or "").encode()).decode() for name, text in texts.items()}
+        result["data"] = {**(result.get("data") or {}), **encoded}
+    return result
 
 
 def _is_headless(obj: object) -> bool:

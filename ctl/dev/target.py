@@ -12,16 +12,18 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
+from itertools import filterfalse
 from pathlib import Path
 from typing import NamedTuple
 
 from control.client import Client, errors
 from ctl.client.context import Context
-from ctl.client.objects.charts import Release
+from ctl.client.objects.charts import Release, hook_events
 from ctl.client.objects.discovery import KindDiscovery
 from ctl.dev.application import Application, assign_namespaces, load_application
 from ctl.dev.choice import Selection
 from ctl.dev.compose import WAITING, WAITING_FOR_BUILD, ComposeDeployment
+from ctl.dev.helm.releases import Progress, Releases
 from ctl.dev.objects import WEBHOOK_KINDS, Objects
 from ctl.dev.origin import image_owner
 from ctl.dev.pods import Pods
@@ -31,12 +33,12 @@ from ctl.dev.skaffold_steps import SkaffoldSteps
 from ctl.dev.snapshot import build_snapshot
 from ctl.dev.status import ServiceStatus
 from ctl.dev.workloads import (
-    CHART,
     SKAFFOLD,
     Slot,
     Version,
     Workload,
     add_metadata,
+    chart_of,
     containers_of,
     key_of,
     prepare,
@@ -84,7 +86,10 @@ class Cluster:
         """What the image of each service's version has of its overlay."""
         self._present: dict[str, Entries] = {}
         """What each running container has of its service's overlay, by ID."""
-        self._workloads: list[Workload] = []
+        self._releases = Releases(client, objects, self._pods, self._prepare_release)
+        self._builder, self._fail_deployment = loop.builder, loop.fail_deployment
+        self._applied = self._reported = Progress([], [], {})
+        """What was applied without helm, and what the reporter knows of the releases."""
         self._held: Collection[str] = ()
         """The services that wait for a build. Their workloads stay as they are."""
         self._needs_check = False
@@ -97,6 +102,10 @@ class Cluster:
         """The pods of the application."""
         return self._pods
 
+    @property
+    def _workloads(self) -> list[Workload]:
+        return self._applied.workloads + self._releases.workloads()
+
     def load(self, sources: set[Path]) -> Project:
         """See ``Target``."""
         namespace = self._context.current_namespace()
@@ -105,10 +114,10 @@ class Cluster:
             application = load_application(
                 self._selection, Path.cwd(), sources, release, self._context.namespace, self._skaffold.run_hooks
             )
-        assign_namespaces(application.documents, namespace, self._context.namespace)
+        assign_namespaces([*filterfalse(chart_of, application.documents)], namespace, self._context.namespace)
         if not application.is_converted:
             self._prefer_local_images(application.documents)
-        self._defined = {*map(key_of, application.documents)}
+        self._defined = application.documents
         self._application = select_services(application, self._selection.services)
         for document in filter(template_of, self._application.documents):
             self.logs.add_source(key_of(document).name)
@@ -122,7 +131,9 @@ class Cluster:
             run_blocking(self._objects.ensure_namespace(self._context.current_namespace()))
             self._versions = {name: version for name, version in self._versions.items() if name in held}
             if not self.is_deployed:
-                run_blocking(self._objects.recover(self._application.documents, self._defined))
+                run_blocking(self._objects.recover(self._application.documents, {*map(key_of, self._defined)}))
+        if self._deployed is not self._application:
+            self._releases.reset(self._application, self._defined)
         self._held = held
         for name in (name for name in project.services if name not in held and (rebuilt is None or name in rebuilt)):
             synced = {target for replica in self._replicas(name) for target in self._present.get(replica.id, ())}
@@ -161,7 +172,10 @@ class Cluster:
         run_blocking(self._objects.apply_postponed())
         if self._compose.needs_apply(self._application):
             self._apply()
-        self._reporter.outdated = {key_of(document).name for document in self._workloads_of(delays)}
+        self._poll_releases()
+        self._reporter.outdated = {
+            key_of(item).name for item in self._workloads_of(delays)
+        } | self._releases.undeployed()
         self._reporter.poll()
 
     def statuses(self) -> list[ServiceStatus]:
@@ -169,14 +183,16 @@ class Cluster:
         reported, statuses = {status.workload: status for status in self._reporter.statuses()}, []
         for document in filter(template_of, self._application.documents):
             key, images = key_of(document), sorted(providers(self._application, [document]))
+            if key not in reported and chart_of(document) and hook_events(document):
+                continue
             if key in reported or self._needs_check or not self.is_deployed or {*images} & {*self._held}:
-                status = reported.get(key) or ServiceStatus(key.name, "starting", workload=key)
+                status = reported.pop(key, None) or ServiceStatus(key.name, "starting", workload=key)
                 statuses.append(replace(status, images=images))
-        return statuses
+        return statuses + [*reported.values()]  # an upgrade may render other workloads than the preview has
 
     def is_ready(self) -> bool:
         """Whether all workloads are ready or have completed."""
-        return all(status.state in ("ready", "completed") for status in self.statuses())
+        return self._releases.is_deployed and all(status.state in ("ready", "completed") for status in self.statuses())
 
     def running_containers(self, service: str) -> list[tuple[Pod, str]]:
         """The current pods and containers of a service; all of them if ``service`` is empty."""
@@ -201,6 +217,7 @@ class Cluster:
 
     def leave(self, overlays: Overlays) -> None:
         """After the loop has stopped, name the services whose containers have files that their images lack."""
+        self._releases.close()
         if names := [name for name in self._snapshots if overlays[name].missing_from(self._snapshots[name])]:
             report_progress(f"Synced files of {', '.join(names)} are not in the image: a restarted pod will lose them.")
 
@@ -245,11 +262,12 @@ class Cluster:
         application = self._application
         documents, checks_all = deepcopy(application.documents), self._needs_check
         held = self._workloads_of(self._held)
-        if any(map(_needs_all_workloads, documents)):
+        if any(map(_needs_all_workloads, filterfalse(chart_of, documents))):
             if self._workloads_of({*self._held} - self._versions.keys()):
                 return
             held = []  # they keep their previous images
-        kept = self._objects.kept = {*map(key_of, held)}
+        in_charts = {*map(key_of, filter(chart_of, self._defined))}
+        kept = self._objects.kept = {*map(key_of, held)} | in_charts
         self._compose.place(application, documents, self._versions, checks_all)
         workloads = prepare(documents, self._objects.project, application.service_of, self._versions)
         for document in documents if application.pipeline else ():
@@ -259,12 +277,38 @@ class Cluster:
         for service in (document for document in documents if selects(document, held)):
             add_metadata(service, "annotations", WAITING, WAITING_FOR_BUILD)
         workloads = [new for new in workloads if new.key not in kept] + [
-            old for old in self._workloads if old.key in kept
+            old for old in self._applied.workloads if old.key in kept and old.key not in in_charts
         ]
         run_blocking(self._objects.apply(documents, application.is_converted, checks_all))
-        self._workloads, self.is_deployed, self._needs_check = workloads, True, False
-        self._reporter.expect(workloads, documents, application.possible_one_shots())
-        self._reporter.expect_waiting(self._compose.confirm())
+        self.is_deployed, self._needs_check = True, False
+        self._applied = Progress(workloads, documents, self._compose.confirm())
+        self._releases.request(self._versions, self._held)
+        self._update_reporter()
+
+    def _prepare_release(self, documents: Sequence[Data]) -> list[Workload]:
+        """Prepare what helm has rendered. Its pods may also use the ConfigMaps and Secrets of the manifests."""
+        self._prefer_local_images(documents)
+        settings = filterfalse(template_of, self._applied.documents)
+        workloads = prepare(
+            [*settings, *documents], self._objects.project, self._application.service_of, self._versions
+        )
+        for document in documents if self._application.pipeline else ():
+            add_metadata(document, "annotations", SKAFFOLD, "true")
+        return workloads
+
+    def _poll_releases(self) -> None:
+        if self._deployed is not self._application:
+            return
+        if failures := self._releases.poll(bool(self._builder.in_progress)):
+            self._fail_deployment("\n".join(failures))
+        if self._releases.progress() != self._reported:
+            self._update_reporter()
+
+    def _update_reporter(self) -> None:
+        applied, one_shots = self._applied, self._application.possible_one_shots()
+        released = self._reported = self._releases.progress()
+        self._reporter.expect(applied.workloads + released.workloads, applied.documents + released.documents, one_shots)
+        self._reporter.expect_waiting(applied.waiting | released.waiting)
 
     def _replace_pods(self, name: str, overlay: Overlay, reason: str) -> None:
         report_progress(f"Restarting {name} with the current files" + (f": {reason}" if reason else ""))
@@ -332,8 +376,8 @@ class Cluster:
 
 
 def _needs_all_workloads(document: Data) -> bool:
-    """A chart is installed as a whole, and a webhook without its server could reject that server."""
-    return document["kind"] in WEBHOOK_KINDS or CHART in (document["metadata"].get("annotations") or {})
+    """A webhook without its server could reject that server."""
+    return document["kind"] in WEBHOOK_KINDS
 
 
 def _fits_in_image(target: str, entry: Entry, slot: Slot) -> bool:

@@ -21,7 +21,7 @@ REVISION = "knarr.dev/revision"
 SKAFFOLD = "knarr.dev/skaffold"
 """An annotation of the objects that a Skaffold configuration lists."""
 CHART = "knarr.dev/chart"
-"""An annotation of the objects of a Helm chart: the chart's number, in the order of the command line."""
+"""An annotation of the objects of a Helm release: its position among the application's releases, from 1."""
 
 
 class Key(NamedTuple):
@@ -68,6 +68,11 @@ class Workload:
 def key_of(document: Data) -> Key:
     """The key of a document that has its final namespace."""
     return Key(document["kind"], document["metadata"].get("namespace", ""), document["metadata"].get("name", ""))
+
+
+def chart_of(document: Data) -> str:
+    """The value of ``CHART``; empty unless helm deploys the object."""
+    return str(((document.get("metadata") or {}).get("annotations") or {}).get(CHART, ""))
 
 
 def template_of(document: Data) -> Data | None:

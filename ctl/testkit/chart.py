@@ -1,36 +1,88 @@
-"""Renders a chart for ``Namespace.apply``. Arguments: ``KUBECONFIG NAMESPACE CHART RELEASE HAS_RUNTIME [FLAG...]``.
+"""Deploys a chart with helm for ``Namespace.apply``, in a child process.
 
-It prints JSON: ``warnings``, the ``local_images`` that the chart uses and no registry has, and the ``steps``. A step
-has ``objects`` to apply and, if that is a hook, the condition ``until`` which to wait.
+Arguments: ``KUBECONFIG NAMESPACE CHART RELEASE HAS_RUNTIME IS_UPSTREAM TIMEOUT [FLAG...]``. It prints the release's objects
+as JSON, as they are stored and without hooks.
 """
 
 import json
 import os
 import sys
-from itertools import groupby
+import time
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
+from control.api.codec import to_json
+from control.api.kinds import by_kind, by_message
+from control.client import Client, errors
 from ctl.client.context import Context
-from ctl.client.objects.charts import Document, Release, hook_position, is_awaited, read_chart
-from ctl.client.objects.discovery import KindDiscovery
+from ctl.client.helm.history import HISTORY_MAX, History, record_of, release_of
+from ctl.client.helm.program import TIMEOUT_S, HelmError, helm_version, run_helm
+from ctl.client.objects import charts
+from ctl.client.objects.charts import Document, Release
+from ctl.client.objects.deletion import wait_until_gone
+from ctl.client.objects.targets import Target
 from ctl.dev.workloads import containers_of, template_of
-from ctl.lib.errors import report
+from ctl.lib.errors import fail, report
 from ctl.projects.watch.images import Images
+from ctl.testkit.pull_policy import apply_arguments
+from knarr.rpc.blocking_client import run_blocking
 
-COMPLETION = {"Job": "ready", "Pod": "jsonpath={.status.phase}=Succeeded"}
+
+async def deploy(client: Client, release: Release, preview: charts.Preview, timeout_s: float) -> list[Document]:
+    """Install or upgrade a named release, and return its objects. Raises CtlError and ApiError."""
+    definitions, previews = preview
+    await _apply(client, charts.in_namespace(definitions, release.namespace), "helm")  # an upgrade ignores crds/
+    charts.wait_until_established(client, definitions)
+    await client.learn()
+    history = await History.read(client, release.namespace, release.name)
+    await _prepare(history, charts.in_namespace(previews, release.namespace))
+    args = ["upgrade", "--install", "--skip-crds", "--reset-values", f"--history-max={HISTORY_MAX}"]
+    args += ["--force-conflicts"] if helm_version() >= (4, 0) else []  # the test may have scaled a workload
+    try:
+        run_helm([*args, f"--timeout={timeout_s:f}s", *release.arguments()], release.kubeconfig, timeout_s + TIMEOUT_S)
+    except HelmError as err:
+        fail(f"cannot deploy the Helm release {release.name}: {err}")
+    await client.learn()
+    history = await History.read(client, release.namespace, release.name)
+    deployed = [*definitions, *charts.parse_objects(record_of(history.revisions[-1]).get("manifest", ""))]
+    found = [await _find(client, item) for item in charts.in_namespace(deployed, release.namespace)]
+    return [to_json(obj) for obj in found if obj is not None]
 
 
-def main(context: Context, chart: Path, release: Release, has_runtime: bool) -> None:
-    """Print the result. Raises CtlError."""
-    warnings: list[str] = []
-    with KindDiscovery(context):
-        documents = read_chart(chart, release, warnings.append)
-    groups = ([*group] for _, group in groupby(documents, hook_position))
-    steps = [
-        {"objects": group, "until": COMPLETION[group[0]["kind"]] if is_awaited(group[0]) else ""} for group in groups
-    ]
-    images = _local_images(Images(context), documents) if has_runtime else []
-    print(json.dumps({"warnings": warnings, "local_images": images, "steps": steps}))
+async def _prepare(history: History, previews: Sequence[Document]) -> None:
+    """Remove the obstacles that an earlier call has left, in this test or in another."""
+    for document in previews:
+        if (live := await _find(history.client, document)) is None:
+            continue
+        if not charts.hook_events(document):
+            if release_of(live)[0] != history.namespace:  # a cluster-scoped object outlives its test
+                await history.adopt(live)
+        elif history.failed and document["kind"] in ("Job", "Pod"):  # its delete policy may keep a failed hook
+            cls, name, namespace = _address(document)
+            with suppress(errors.NotFound):
+                await history.client.delete(cls, name, namespace, propagation="Background")
+            target = Target(by_message(live), name, namespace)
+            await wait_until_gone(history.client, target, live.metadata.uid, time.monotonic() + TIMEOUT_S)
+    await (history.unlock() if history.deployed else history.forget())
+
+
+async def _apply(client: Client, documents: Sequence[Document], manager: str) -> None:
+    for document in documents:
+        cls, name, namespace = _address(document)
+        await client.patch(cls, name, document, namespace, "apply", field_manager=manager, force=True)
+
+
+def _address(document: Document) -> tuple[type[Any], str, str]:
+    kind, metadata = by_kind(document["apiVersion"], document["kind"]), document["metadata"]
+    return kind.message, metadata.get("name", ""), metadata.get("namespace", "")
+
+
+async def _find(client: Client, document: Document) -> Any:
+    with suppress(errors.NotFound):
+        return await client.get(*_address(document)) if document["metadata"].get("name") else None
+    return None
 
 
 def _local_images(store: Images, documents: list[Document]) -> list[str]:
@@ -39,10 +91,20 @@ def _local_images(store: Images, documents: list[Document]) -> list[str]:
     return [name for name in sorted(names) if (image := store.find(name)) and image.is_local]
 
 
+async def main(args: Sequence[str]) -> None:
+    """Print the result of ``deploy``."""
+    config, namespace, chart, name, has_runtime, is_upstream, timeout, *flags = args
+    context = Context(config=config, state_dir=os.environ["KNARR_STATE_DIR"])
+    release = charts.with_name(Release(Path(config), namespace, name, flags, str(Path(chart).absolute())))
+    preview = charts.preview(release)
+    async with context.client(blocking=True) as client:
+        for image in _local_images(Images(context), preview.objects) if has_runtime else ():
+            await _apply(client, apply_arguments(image, bool(is_upstream))[1], manager=image[-128:])
+        print(json.dumps(await deploy(client, release, preview, float(timeout))))
+
+
 if __name__ == "__main__":
-    config, namespace, path, name, runtime, *flags = sys.argv[1:]
     try:
-        selected = Context(config=config, state_dir=os.environ["KNARR_STATE_DIR"])
-        main(selected, Path(path), Release(Path(config), namespace, name, flags), bool(runtime))
+        run_blocking(main(sys.argv[1:]))
     except Exception as error:
         sys.exit(report(error))

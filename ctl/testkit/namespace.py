@@ -10,7 +10,6 @@ import subprocess
 import sys
 import tempfile
 import time
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cached_property
@@ -155,14 +154,14 @@ class Namespace:
         settings = set if isinstance(set, Mapping) else [*set]
         for flags, stdin in inputs:
             if flags[0] == CHART:
-                objects += self._install(self._render(flags[1], values, settings, release), timeout)
+                objects += self._install(flags[1], values, settings, release, timeout)
             else:
                 objects += self._apply(flags, stdin)
-        if not objects:
+        if not inputs:
             raise CtlError("there is nothing to apply: specify a path or a dict")
         for obj in objects:
             self.in_namespace(obj["metadata"].get("namespace") or self.namespace)
-        if wait:
+        if wait and objects:
             self._wait(["--filename=-", "--for=ready"], timeout, _to_stream(map(_reference, objects)))
         return objects
 
@@ -171,10 +170,15 @@ class Namespace:
         result = json.loads(self.ctl("apply", *flags, "--output=json", stdin=stdin))
         return list(result["items"]) if result["kind"] == "List" else [result]
 
-    def _render(
-        self, chart: str, values: Sequence[Manifest], settings: Mapping[str, Any] | Sequence[str], release: str
-    ) -> dict[str, Any]:
-        """The result of ``ctl.testkit.chart``."""
+    def _install(
+        self,
+        chart: str,
+        values: Sequence[Manifest],
+        settings: Mapping[str, Any] | Sequence[str],
+        release: str,
+        timeout: float | None,
+    ) -> list[dict[str, Any]]:
+        """Deploy a chart with helm, and return its objects."""
         __tracebackhide__ = True
         if isinstance(settings, Mapping):
             flags = [f"--set-json={key}={json.dumps(value)}" for key, value in settings.items()]
@@ -188,7 +192,16 @@ class Namespace:
                 else:
                     flags.append(f"--values={_join(_base_of([Path(item)], self._cluster.project_dir), item)}")
             has_containers = "yes" if self._cluster.containers else ""
-            argv = [str(self.kubeconfig), self.namespace, chart, release, has_containers, *flags]
+            argv = [
+                str(self.kubeconfig),
+                self.namespace,
+                chart,
+                release,
+                has_containers,
+                self._cluster.kubernetes_version,
+                str(self._seconds(timeout)),
+                *flags,
+            ]
             result = subprocess.run(
                 [sys.executable, "-P", "-m", "ctl.testkit.chart", *argv],
                 env=self._environment(),
@@ -199,25 +212,7 @@ class Namespace:
             )
         if result.returncode:
             raise CtlError(result.stderr.strip().removeprefix("error: "))
-        return dict(json.loads(result.stdout))
-
-    def _install(self, chart: Mapping[str, Any], timeout: float | None) -> list[dict[str, Any]]:
-        """Run a chart's hooks and apply its other objects. Returns those others."""
-        __tracebackhide__ = True
-        for text in chart["warnings"]:
-            warnings.warn(text, stacklevel=3)
-        for image in chart["local_images"]:
-            self._prefer_local(image)
-        objects = []
-        for step in chart["steps"]:
-            stream = _to_stream(step["objects"])
-            if not step["until"]:
-                objects += self._apply(["--filename=-"], stream)
-                continue
-            self.ctl("delete", "--filename=-", "--ignore-not-found", stdin=stream)  # of an earlier call
-            references = _to_stream(map(_reference, self._apply(["--filename=-"], stream)))
-            self._wait(["--filename=-", f"--for={step['until']}"], timeout, references)
-        return objects
+        return list(json.loads(result.stdout))
 
     def delete(self, target: str, *, wait: bool = True, timeout: float | None = None) -> None:
         """Delete an object, and by default wait until it is gone."""

@@ -1,37 +1,46 @@
-"""Renders a Helm chart with the installed ``helm``, and orders its hooks as ``helm install`` runs them.
+"""Describes a Helm release, and previews its objects with ``helm template``.
 
-No release is recorded: the caller applies the objects. Templates see the cluster, so ``lookup`` and ``.Capabilities``
-work, and a chart that looks up its generated password keeps it.
+A preview shows which images and kinds a chart needs. Its objects are never applied, because it may have been rendered
+without the cluster, where ``lookup`` does not find a generated password.
 """
 
 import os
 import re
+import shlex
 import shutil
-import subprocess
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from control.api.codec import DecodeError, yaml_documents
-from ctl.client.objects.manifests import Rendered, read_manifests
+from control.api.kinds import UnknownKind, by_kind
+from control.api.meta import condition_is
+from control.api.serialization.documents import Manifest
+from control.client import Client
+from ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version, run_helm
 from ctl.lib.console.text_files import read_text
-from ctl.lib.errors import fail
+from ctl.lib.errors import CtlError, fail
+from knarr.rpc.blocking_client import run_blocking
 
 CHART_FILE = "Chart.yaml"
-HOOK, WEIGHT = "helm.sh/hook", "helm.sh/hook-weight"
-PRE_INSTALL, POST_INSTALL = "pre-install", "post-install"
-INSTALL_HINT = (
-    "install it from https://helm.sh/docs/intro/install/, or with 'conda install -c conda-forge kubernetes-helm', "
-    "and put it on your PATH"
-)
+HOOK, DELETE_POLICY = "helm.sh/hook", "helm.sh/hook-delete-policy"
+INSTALL_EVENTS, UPGRADE_EVENTS = {"pre-install", "post-install"}, {"pre-upgrade", "post-upgrade"}
 NO_CLUSTER = Path(os.devnull)
-TIMEOUT_S = 120
+OFFLINE_VERSION = "1.36.0"
+"""The Kubernetes version of a preview without a cluster. Some builds of helm default to 1.20."""
+ESTABLISHED_S = 30
 _FINAL_ERROR = re.compile("cluster unreachable|connection refused|error calling lookup|execution error at")
 """The cluster is down, or a template has rejected what it found there. Rendering without it would hide that."""
+_FIRST_TEMPLATE = re.compile(r"^(?=---\n# Source: [^/\n]+/(?:charts/[^/\n]+/)*templates/)", re.MULTILINE)
 
 Document = dict[str, Any]
+
+
+class MissingDependencies(CtlError):
+    """A chart's dependencies are not in its directory charts/."""
 
 
 @dataclass(frozen=True)
@@ -49,111 +58,125 @@ class Release:
     repo: str = ""
     version: str = ""
 
+    def arguments(self) -> list[str]:
+        """The last arguments of ``helm install``, ``upgrade`` and ``template``."""
+        *flags, chart = _source(self)
+        return [f"--namespace={self.namespace}", *self.flags, *flags, self.name, chart]
+
+
+class Preview(NamedTuple):
+    """The objects of a chart's directories crds/, and those of its templates, with all hooks."""
+
+    definitions: list[Document]
+    objects: list[Document]
+
 
 def is_chart(path: Path) -> bool:
     """Whether a path is the directory of a chart, or a packaged chart."""
     return (path / CHART_FILE).is_file() or (path.suffix == ".tgz" and path.is_file())
 
 
-def read_chart(path: Path, release: Release, warn: Callable[[str], object]) -> list[Document]:
-    """The objects of a chart with its install hooks, in order. The other hooks are named. Raises CtlError."""
-    text = Rendered(f"the chart {path}", _render(path, release, warn))
-    documents = [manifest.known_fields() for manifest in read_manifests([text], validation="warn")]
-    skipped = [document for document in documents if _events(document) and not hook_position(document)[0]]
-    if skipped:
-        names = (f"{_name(item)} ({', '.join(_events(item))})" for item in skipped)
-        warn(f"only {PRE_INSTALL} and {POST_INSTALL} hooks are run, not {', '.join(names)}")
-    return sorted((document for document in documents if document not in skipped), key=hook_position)
-
-
-def hook_position(document: Document) -> tuple[int, int, str]:
-    """The sort key of an object. It starts with -1 for a pre-install hook, 1 for a post-install hook, and else 0."""
-    events = _events(document)
-    if document["kind"] == "CustomResourceDefinition" and not events:  # hooks may be of its kind
-        return -2, 0, ""
-    if PRE_INSTALL not in events and POST_INSTALL not in events:
-        return 0, 0, ""
-    try:
-        weight = int(document["metadata"]["annotations"].get(WEIGHT) or 0)
-    except ValueError:  # as in Helm
-        weight = 0
-    return -1 if PRE_INSTALL in events else 1, weight, "" if not is_awaited(document) else _name(document)
+def hook_events(document: Document) -> set[str]:
+    """When helm creates an object, such as ``pre-install``; empty unless it is a hook."""
+    annotations = (document.get("metadata") or {}).get("annotations") or {}
+    return {event.strip().lower() for event in str(annotations.get(HOOK) or "").split(",")} - {""}
 
 
 def is_auxiliary(document: Document) -> bool:
     """Whether an object is a hook that no installation runs, such as a test."""
-    return bool(events := _events(document)) and not {PRE_INSTALL, POST_INSTALL} & {*events}
+    return bool(events := hook_events(document)) and not events & INSTALL_EVENTS
 
 
-def is_awaited(document: Document) -> bool:
-    """Whether an object is a hook that must complete before the next object is applied."""
-    return document["kind"] in ("Job", "Pod") and bool({PRE_INSTALL, POST_INSTALL} & {*_events(document)})
-
-
-def _events(document: Document) -> list[str]:
-    annotations = (document.get("metadata") or {}).get("annotations") or {}
-    return [event.strip().lower() for event in (annotations.get(HOOK) or "").split(",") if event.strip()]
-
-
-def _name(document: Document) -> str:
-    return f"{document['kind'].lower()}/{document['metadata'].get('name', '')}"
-
-
-def _render(path: Path, release: Release, warn: Callable[[str], object]) -> str:
+def with_name(release: Release) -> Release:
+    """The release with its default name, if it has no other. Raises CtlError, also if helm is missing."""
     if not shutil.which("helm"):
-        fail(f"{path} is a Helm chart, which needs helm: {INSTALL_HINT}")
-    chart = str(path.absolute())  # helm would take a relative one for REPOSITORY/NAME
-    command = ["template", f"--namespace={release.namespace}", "--include-crds", *release.flags]
-    positionals = ["--", release.name or _chart_name(chart, release), chart]
-    result = _helm([*command, "--dry-run=server", "--take-ownership", *positionals], release)
-    if result.returncode and "unknown flag: --take-ownership" in result.stderr:  # before Helm 3.17
-        result = _helm([*command, "--dry-run=server", *positionals], release)
-    if result.returncode and not _FINAL_ERROR.search(cause := _error_of(result)):
-        result = _helm([*command, *positionals], release)  # the cluster may lack the chart's own CRDs
-        if not result.returncode:
-            warn(
-                f"{path} is rendered without the cluster, so lookup finds nothing, generated passwords may change, and "
-                f".Capabilities has helm's defaults. The dry run failed: {cause}"
-            )
-    if result.returncode:
-        fail(f"helm cannot render {path}: {_error_of(result)}")
-    return result.stdout
+        fail(f"{release.chart} is a Helm chart, which needs helm: {INSTALL_HINT}")
+    return release if release.name else replace(release, name=_chart_name(release))
 
 
-def _error_of(result: "subprocess.CompletedProcess[str]") -> str:
-    lines = [line for line in result.stderr.splitlines() if line and not line.startswith(("Use --debug", "level="))]
-    return "\n".join(lines).removeprefix("Error: ")
+def preview(release: Release) -> Preview:
+    """Render a named release as an installation. Raises CtlError."""
+    try:
+        definitions, *objects = _FIRST_TEMPLATE.split(_template(release), maxsplit=1)
+        return Preview(parse_objects(definitions), parse_objects("".join(objects)))
+    except (HelmError, DecodeError) as err:
+        message = f"helm cannot render {release.chart}: {err}"
+        if "missing in charts/ directory" in message:
+            raise MissingDependencies(f"{message}\nRun: helm dependency build {shlex.quote(release.chart)}") from None
+        fail(message)
 
 
-def _chart_name(chart: str, release: Release) -> str:
+def parse_objects(text: str) -> list[Document]:
+    """The objects in helm's output, whose kinds need not be known. Raises DecodeError."""
+    objects = []
+    for data in yaml_documents(text, []):
+        is_list = isinstance(data, dict) and str(data.get("kind")).endswith("List") and "items" in data
+        for item in filter(None, (data["items"] or ()) if is_list else [data]):
+            fields = {"apiVersion": str, "kind": str, "metadata": dict}
+            if not isinstance(item, dict) or not all(isinstance(item.get(key), cls) for key, cls in fields.items()):
+                raise DecodeError([("", "an object has no apiVersion, kind or metadata")])
+            objects.append(Manifest(None, item).document)
+    return objects
+
+
+def in_namespace(documents: Sequence[Document], namespace: str) -> list[Document]:
+    """The objects of known kinds, each with the namespace in which helm creates it."""
+    placed = []
+    for document in documents:
+        with suppress(UnknownKind):
+            metadata = dict(document["metadata"])
+            declared = metadata.pop("namespace", None)
+            if by_kind(document["apiVersion"], document["kind"]).namespaced:
+                metadata["namespace"] = declared or namespace
+            placed.append(document | {"metadata": metadata})
+    return placed
+
+
+def wait_until_established(client: Client, documents: Sequence[Document]) -> None:
+    """Wait until helm can find the kinds that these applied objects define. The client is a blocking one."""
+    deadline = time.monotonic() + ESTABLISHED_S
+    for document in (item for item in documents if item["kind"] == "CustomResourceDefinition"):
+        cls, name = by_kind(document["apiVersion"], document["kind"]).message, document["metadata"]["name"]
+        while not condition_is(run_blocking(client.get(cls, name)).status.conditions, "Established"):
+            if time.monotonic() > deadline:
+                fail(f"the CustomResourceDefinition {name} is not established: see 'ctl describe crd {name}'")
+            time.sleep(0.1)
+
+
+def _template(release: Release) -> str:
+    def run(*flags: str) -> str:
+        return run_helm(["template", "--include-crds", *flags, *release.arguments()], release.kubeconfig)
+
+    offline = f"--kube-version={OFFLINE_VERSION}"
+    if release.kubeconfig == NO_CLUSTER:
+        return run(offline)
+    flags = ["--take-ownership"] if helm_version() >= (3, 17) else []
+    flags += ["--validate"] if helm_version() < (4, 0) else []  # otherwise .Capabilities has helm's defaults
+    try:
+        return run("--dry-run=server", *flags)
+    except HelmError as err:
+        if _FINAL_ERROR.search(str(err)):
+            raise
+    return run(offline)  # the cluster may lack the chart's own CRDs
+
+
+def _source(release: Release) -> list[str]:
+    """The arguments that select the chart. helm could take a relative path for REPOSITORY/NAME."""
+    if not release.repo and is_chart(Path(release.chart)):
+        return ["--", str(Path(release.chart).absolute())]
+    return [f"--repo={release.repo}", f"--version={release.version}", "--", release.chart]
+
+
+def _chart_name(release: Release) -> str:
     """Objects are named after the release, so helm reads the name if our stricter parser cannot."""
     with suppress(DecodeError, LookupError, TypeError):
-        if (file := Path(chart, CHART_FILE)).is_file():
+        if (file := Path(release.chart, CHART_FILE)).is_file():
             return _name_in(read_text(file))
-    if (result := _helm(["show", "chart", chart], release)).returncode:
-        fail(f"helm cannot render {chart}: {_error_of(result)}")
-    return _name_in(result.stdout)
+    try:
+        return _name_in(run_helm(["show", "chart", *_source(release)], release.kubeconfig))
+    except HelmError as err:
+        fail(f"helm cannot render {release.chart}: {err}")
 
 
 def _name_in(metadata: str) -> str:
     return str(yaml_documents(metadata)[0]["name"]).lower().replace("_", "-")
-
-
-def _helm(args: Sequence[str], release: Release) -> "subprocess.CompletedProcess[str]":
-    """Run helm for the release's cluster, whichever the user's variables select."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("HELM_KUBE")}
-    try:
-        return subprocess.run(
-            ["helm", *args],
-            env=environment | {"KUBECONFIG": str(release.kubeconfig)},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            encoding="utf-8",
-            errors="replace",
-            timeout=TIMEOUT_S,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        fail(f"helm did not finish within {TIMEOUT_S} seconds")
-    except OSError as err:
-        fail(f"cannot run helm ({err.strerror}): {INSTALL_HINT}")

@@ -130,6 +130,11 @@ class Loop:
             return self.builder.request(self.builder.failed)
         self.builder.request(self.builder.builds().keys() & {*names, *users_of(self._project, names)})
 
+    def fail_deployment(self, text: str) -> None:
+        """Report that a deployment has failed after ``deploy`` returned. It is retried like any other."""
+        self._needs_full_deploy = True
+        self._report_failure(text)
+
     def delays(self) -> dict[str, Delay]:
         """The services that do not run their saved code, whatever the state of their containers is."""
         outdated = self._undeployed | users_of(self._project, self.builder.outdated)

@@ -1,0 +1,1 @@
+"""Runs the installed ``helm``, and reads the releases that it has stored."""

@@ -1,0 +1,108 @@
+"""Reads the revisions of a release, which helm stores in Secrets, and repairs them after a failure.
+
+| the release | helm by itself | the repair |
+| --- | --- | --- |
+| is pending, because helm was killed | refuses every operation | ``unlock`` records the revision as failed |
+| was never installed successfully | upgrades, and so skips the install hooks | ``forget`` allows a new installation |
+
+Neither deletes an object: a new installation adopts those that have the release's annotations.
+"""
+
+import gzip
+import json
+import zlib
+from base64 import b64decode, b64encode
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from control.api.meta import ApiObject
+from control.client import Client, errors
+from ctl.lib.errors import fail
+from protos.k8s.core_v1_pb2 import Secret
+
+RELEASE_NAME, RELEASE_NAMESPACE = "meta.helm.sh/release-name", "meta.helm.sh/release-namespace"
+HISTORY_MAX = 10
+
+Record = dict[str, Any]
+"""A revision as JSON, with ``manifest``, ``hooks``, ``chart``, ``config`` and ``info``."""
+
+
+def is_revision(obj: object) -> bool:
+    """Whether an object is the Secret of a revision."""
+    return isinstance(obj, Secret) and obj.type == "helm.sh/release.v1"
+
+
+def release_of(obj: ApiObject) -> tuple[str, str]:
+    """The namespace and the name of the release that owns an object or a revision; empty if there is none."""
+    metadata = obj.metadata
+    if is_revision(obj):
+        return metadata.namespace, metadata.labels.get("name", "")
+    return metadata.annotations.get(RELEASE_NAMESPACE, ""), metadata.annotations.get(RELEASE_NAME, "")
+
+
+def record_of(revision: Secret) -> Record:
+    """The content of a revision. Raises CtlError."""
+    try:
+        return dict(json.loads(gzip.decompress(b64decode(revision.data["release"]))))
+    except (ValueError, OSError, EOFError, zlib.error):
+        target = f"secret/{revision.metadata.name} -n {revision.metadata.namespace}"
+        fail(f"a revision of a Helm release is damaged: delete it with 'ctl delete {target}'")
+
+
+def status_of(revision: Secret) -> str:
+    """The status that ``helm history`` shows."""
+    return revision.metadata.labels.get("status", "")
+
+
+@dataclass
+class History:
+    """The revisions of one release, oldest first. The methods raise ApiError."""
+
+    client: Client
+    namespace: str
+    name: str
+    revisions: list[Secret]
+
+    @classmethod
+    async def read(cls, client: Client, namespace: str, name: str) -> "History":
+        """Read the history of a release, which need not exist."""
+        found = (await client.list(Secret, namespace, f"owner=helm,name={name}")).items
+        return cls(client, namespace, name, sorted(found, key=lambda item: int(item.metadata.labels["version"])))
+
+    @property
+    def deployed(self) -> Secret | None:
+        """The last successful revision, with which an upgrade is compared. Without one, the release needs an install."""
+        if self.revisions and status_of(self.revisions[-1]).startswith("uninstall"):
+            return None
+        return next((item for item in self.revisions[::-1] if status_of(item) in ("deployed", "superseded")), None)
+
+    @property
+    def failed(self) -> Secret | None:
+        """The last revision, if it has failed or was interrupted."""
+        return next((item for item in self.revisions[-1:] if status_of(item).startswith(("failed", "pending"))), None)
+
+    async def unlock(self) -> None:
+        """Record a pending revision as failed. The helm process that created it must have exited."""
+        if (revision := self.failed) and status_of(revision) != "failed":
+            record = record_of(revision)
+            record["info"] |= {"status": "failed", "description": "Interrupted"}
+            await self.rewrite(revision, record)
+
+    async def rewrite(self, revision: Secret, record: Record) -> None:
+        """Replace the content of a revision."""
+        revision.data["release"] = b64encode(gzip.compress(json.dumps(record).encode()))
+        revision.metadata.labels["status"] = record["info"]["status"]
+        revision.CopyFrom(await self.client.update(revision))
+
+    async def forget(self) -> None:
+        """Delete all revisions, but none of their objects."""
+        while self.revisions:
+            with suppress(errors.NotFound):
+                await self.client.delete(Secret, self.revisions.pop(0).metadata.name, self.namespace)
+
+    async def adopt(self, obj: ApiObject) -> None:
+        """Give an existing object the metadata without which helm refuses to make it part of the release."""
+        annotations = {RELEASE_NAME: self.name, RELEASE_NAMESPACE: self.namespace}
+        patch = {"metadata": {"labels": {"app.kubernetes.io/managed-by": "Helm"}, "annotations": annotations}}
+        await self.client.patch(type(obj), obj.metadata.name, patch, obj.metadata.namespace)

@@ -1,0 +1,96 @@
+"""Runs the installed ``helm``, version 3 or 4, for one cluster."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack, closing, suppress
+from functools import cache
+from pathlib import Path
+
+from ctl.lib.errors import CtlError, fail
+
+INSTALL_HINT = (
+    "install it from https://helm.sh/docs/intro/install/, or with 'conda install -c conda-forge kubernetes-helm', "
+    "and put it on your PATH"
+)
+OLDEST = (3, 13)
+"""The first version with ``--dry-run=server`` and ``--labels``."""
+TIMEOUT_S = 120
+_WITH_PARENT = 'exec 3<&0; (read -r _ <&3; kill -9 0) & exec helm "$@" </dev/null 3<&-'
+"""Kills helm when the pipe on stdin closes. After a SIGKILL of ctl, it would otherwise race with the next run."""
+
+
+class HelmError(CtlError):
+    """helm has failed. The text is its own message."""
+
+
+class Helm:
+    """A helm process. It uses the cluster of ``kubeconfig``, whichever the user's variables select."""
+
+    def __init__(self, args: Sequence[str], kubeconfig: Path) -> None:
+        if not shutil.which("helm"):
+            raise HelmError(f"helm was not found: {INSTALL_HINT}")
+        ignored = ("HELM_KUBE", "HELM_DRIVER", "HELM_DEBUG")
+        environment = {name: value for name, value in os.environ.items() if not name.startswith(ignored)}
+        with ExitStack() as stack:
+            self._stdout = stack.enter_context(tempfile.TemporaryFile())
+            self._stderr = stack.enter_context(tempfile.TemporaryFile())
+            process = subprocess.Popen(
+                ["/bin/sh", "-c", _WITH_PARENT, "sh", *args],
+                env=environment | {"KUBECONFIG": str(kubeconfig)},
+                stdin=subprocess.PIPE,
+                stdout=self._stdout,
+                stderr=self._stderr,
+                start_new_session=True,
+            )
+            self._process = stack.enter_context(process)
+            self._cleanup = stack.pop_all()
+
+    def wait(self, seconds: float | None) -> bool:
+        """Wait for helm to exit, and return whether it has."""
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(seconds)
+        return self._process.returncode is not None
+
+    def result(self) -> str:
+        """The output of a process that has exited. Raises HelmError."""
+        file = self._stderr if self._process.returncode else self._stdout
+        file.seek(0)
+        text = file.read().decode(errors="replace")
+        if self._process.returncode:
+            lines = [line for line in text.splitlines() if line and not line.startswith(("Use --debug", "level="))]
+            message = re.sub(r"(?m)^Error: (\w+ FAILED: )?", "", "\n".join(lines))
+            raise HelmError(message or f"helm exited with code {self._process.returncode}")
+        return text
+
+    def close(self) -> None:
+        """Stop helm if it is running. On SIGTERM, it records the revision as failed."""
+        with self._cleanup:
+            self._process.send_signal(signal.SIGTERM)
+            self.wait(5)
+
+
+def run_helm(args: Sequence[str], kubeconfig: Path, timeout_s: float = TIMEOUT_S) -> str:
+    """Run helm, and return its output. Raises HelmError."""
+    with closing(Helm(args, kubeconfig)) as helm:
+        if not helm.wait(timeout_s):
+            raise HelmError(f"helm did not finish within {timeout_s:g} seconds")
+        return helm.result()
+
+
+def helm_version() -> tuple[int, int]:
+    """The major and minor version of the helm on the PATH. Raises CtlError if it is too old."""
+    return _version_of(shutil.which("helm"))
+
+
+@cache
+def _version_of(program: str | None) -> tuple[int, int]:
+    text = run_helm(["version", "--short"], Path(os.devnull)).strip()
+    match = re.search(r"(\d+)\.(\d+)", text)
+    if not match or (version := (int(match[1]), int(match[2]))) < OLDEST:
+        fail(f"charts need Helm {OLDEST[0]}.{OLDEST[1]} or later, but {program} is {text}: {INSTALL_HINT}")
+    return version

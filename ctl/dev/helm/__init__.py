@@ -1,0 +1,1 @@
+"""Deploys the Helm releases of an application. ``releases.py`` explains how."""

@@ -1,0 +1,134 @@
+"""Decides which releases and objects helm may change for a project, and deletes those that it no longer has.
+
+A release belongs to the project if its last revision has the project's label. Its objects have that label too, so the
+rules of ``objects.py`` apply to them. Version 0.2 applied a chart's objects without a release: they become the first
+revision of one, so that the chart is then upgraded, and its install hooks do not run on existing data.
+"""
+
+import json
+import tempfile
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import Any
+
+from control.api.meta import condition_is
+from control.client import Client
+from control.commands.apply import LAST_APPLIED
+from ctl.client.helm.history import History, is_revision, record_of, release_of, status_of
+from ctl.client.helm.program import HelmError, run_helm
+from ctl.client.objects.charts import DELETE_POLICY, HOOK, INSTALL_EVENTS, Release, hook_events
+from ctl.dev.helm.rendered import deploy_arguments, objects_of, render, write_chart
+from ctl.dev.objects import CLAIM, RESOURCE_POLICY, SHARED_KINDS, Objects, is_kept, key_of_object
+from ctl.dev.workloads import CHART, PROJECT, Key, add_metadata, key_of
+from ctl.lib.errors import fail
+from ctl.projects.compose.progress import report_progress, warn
+from ctl.projects.compose.schema import Data
+from protos.k8s.batch_v1_pb2 import Job
+from protos.k8s.core_v1_pb2 import Pod
+
+DELETE_HOOK_TIMEOUT = "60s"
+
+Names = Collection[tuple[str, str]]
+"""The namespaces and names of the application's releases."""
+
+
+def require_own(history: History, objects: Objects) -> None:
+    """Raise CtlError if the release exists, and the project has not installed it."""
+    if not history.revisions or objects.owns(last := history.revisions[-1]) or status_of(last) == "uninstalled":
+        return
+    problem = "already exists, and 'ctl dev' did not install it"
+    if owner := last.metadata.labels.get(PROJECT):
+        problem = f"belongs to 'ctl dev' in another directory or namespace ({owner})"
+    fail(
+        f"it {problem}: use another namespace with -n or another name with --release, or take it over with its data: "
+        f"ctl label secret -n {history.namespace} -l owner=helm,name={history.name} "
+        f"{PROJECT}={objects.project} --overwrite"
+    )
+
+
+def with_policies(document: Data, objects: Objects, live: Any) -> Data:
+    """An object as helm gets it: with the project's label, and protected if ``--down`` must not delete it."""
+    is_foreign = live is not None and (document["kind"] == CLAIM or CHART in live.metadata.annotations)
+    result = objects.with_label(document, live, takes_over=not is_foreign)
+    if result["kind"] == CLAIM or PROJECT not in (result["metadata"].get("labels") or {}):
+        add_metadata(result, "annotations", RESOURCE_POLICY, "keep")
+    policy = (result["metadata"].get("annotations") or {}).get(DELETE_POLICY)
+    if policy and "before-hook-creation" not in policy:  # a failed hook would block every further attempt
+        add_metadata(result, "annotations", DELETE_POLICY, f"{policy},before-hook-creation")
+    return result
+
+
+async def adopt_objects(history: History, objects: Objects, previews: Sequence[Data], shared: Collection[Key]) -> None:
+    """Let helm take over what ``ctl dev`` has deployed in another way, unless the application has it twice."""
+    for document in previews:
+        live = await objects.find(document)
+        if live is None or hook_events(document) or release_of(live) == (history.namespace, history.name):
+            continue
+        objects.check_owner(document, live)
+        is_unclaimed = not any(release_of(live))
+        was_in_chart, is_shared = CHART in live.metadata.annotations, document["kind"] in SHARED_KINDS
+        is_free = (is_unclaimed and (was_in_chart or is_shared)) or (was_in_chart and is_shared)
+        if is_free or (objects.owns(live) and key_of(document) not in shared):
+            await history.adopt(live)
+
+
+async def record_applied(history: History, objects: Objects, release: Release, previews: Sequence[Data]) -> bool:
+    """Record a complete installation of version 0.2 as the first revision. Returns whether there is one."""
+    applied = []
+    for document in previews:
+        live = await objects.find(document)
+        if live is None or CHART not in live.metadata.annotations.get(LAST_APPLIED, ""):
+            continue
+        if hook_events(document) & INSTALL_EVENTS and not _has_completed(live):
+            return False
+        if not hook_events(document):
+            applied.append(live)
+    if not any(objects.owns(live) and not is_kept(live) for live in applied):  # the others outlive --down
+        return False
+    documents = [with_policies(json.loads(live.metadata.annotations[LAST_APPLIED]), objects, live) for live in applied]
+    with tempfile.TemporaryDirectory() as scratch:
+        write_chart(Path(scratch), render(release, is_upgrade=False), documents)
+        await history.forget()
+        run_helm(deploy_arguments(Path(scratch), release, objects.project, is_upgrade=False), release.kubeconfig)
+    for live in applied:
+        patch = {"metadata": {"annotations": {LAST_APPLIED: None}}}
+        await history.client.patch(type(live), live.metadata.name, patch, live.metadata.namespace)
+    report_progress(f"The existing objects of {release.chart} are now the Helm release {release.name}.")
+    return True
+
+
+async def prune(client: Client, objects: Objects, names: Names, defined: Collection[Key]) -> None:
+    """Delete what helm would leave: the objects of removed releases, of failed revisions, and of version 0.2."""
+    found, needed = await objects.own_objects(), {*defined}
+    for name in {release_of(obj) for obj in found if is_revision(obj)}:
+        history = await History.read(client, *name)
+        if name not in names:  # 'helm uninstall' would also delete the objects that a renamed release still has
+            await history.forget()
+            report_progress(f"Helm release {history.name} removed")
+        elif history.deployed:
+            needed.update(map(key_of, objects_of(record_of(history.deployed))))
+    for obj in found:
+        annotations = obj.metadata.annotations
+        if names and HOOK in annotations and not isinstance(obj, Job | Pod):
+            continue  # a hook that generates a password may be rendered only while that is missing
+        if CHART in annotations and not obj.metadata.ownerReferences and key_of_object(obj) not in needed:
+            await objects.delete_if_owned(obj, with_claims=False)
+
+
+def uninstall(found: Sequence[Any], kubeconfig: Path) -> None:
+    """Uninstall the releases among a project's objects. The caller deletes what is left, also after a failure."""
+    revisions = sorted(filter(is_revision, found), key=lambda obj: -obj.metadata.creationTimestamp.seconds)
+    installed = {release_of(obj) for obj in revisions if status_of(obj) == "deployed"}
+    for namespace, name in dict.fromkeys(map(release_of, revisions)):
+        flags = [f"--timeout={DELETE_HOOK_TIMEOUT}"] if (namespace, name) in installed else ["--no-hooks"]
+        try:
+            run_helm(["uninstall", f"--namespace={namespace}", *flags, "--", name], kubeconfig)
+            report_progress(f"Helm release {name} uninstalled")
+        except HelmError as err:
+            warn(f"cannot uninstall the Helm release {name}, so its objects are deleted directly: {err}")
+
+
+def _has_completed(hook: object) -> bool:
+    if isinstance(hook, Job):
+        return condition_is(hook.status.conditions, "Complete")
+    return not isinstance(hook, Pod) or hook.status.phase == "Succeeded"
