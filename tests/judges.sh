@@ -75,5 +75,6 @@ from_conda tools helm:kubernetes-helm kube-apiserver:kubernetes-server
 command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
 if [ $# != 0 ]; then # only the long tests run these
     from_conda tools tilt:tilt k9s:k9s traefik:traefik
+    from_conda kubernetes-oldest kube-apiserver:kubernetes-server=1.31
     [ -e "$venv/tools/bin/devcontainer" ] || from_npm --global --prefix "$venv/tools" @devcontainers/cli
 fi
