@@ -84,11 +84,12 @@ class Resources:
     def check(self, project: Project) -> list[str]:
         """Refuse a project whose name another directory uses. Returns a note on each thing that it shares."""
         remedy, notes = "use another namespace with -n", []
-        for container in containers_of(self.client, project.name):
-            if not self.owns(container.labels) and not _is_composed(container, project):
+        others = [item for item in containers_of(self.client, project.name) if not self.owns(item.labels)]
+        for container in others:
+            if not _is_composed(container, project):
                 place = container.labels.get(labels.DIRECTORY, "another directory")
                 fail(f"the container {container.name} belongs to the project {project.name} in {place}: {remedy}")
-        if names := ", ".join(container.name for container in self.composed(project)):
+        if names := ", ".join(container.name for container in others if not container.is_one_off):
             notes.append(f"Updating the containers of 'compose up', which 'ctl dev --down' will not remove: {names}")
         existing = {item["Name"]: item["Labels"] or {} for item in self.client.get("/volumes")["Volumes"] or ()}
         for key, volume in project.used("volumes").items():

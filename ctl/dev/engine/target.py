@@ -29,6 +29,7 @@ from ctl.dev.logs import OLD_LINES, ServiceLogs
 from ctl.dev.start_order import GOALS, HEALTHY
 from ctl.dev.status import ServiceStatus
 from ctl.lib.errors import CtlError, explain, fail
+from ctl.projects.compose.build_order import full_name
 from ctl.projects.compose.convert import object_name
 from ctl.projects.compose.loader import Options, load
 from ctl.projects.compose.model import Hook, Service
@@ -41,6 +42,7 @@ from ctl.projects.engine.target import Containers
 from ctl.projects.watch.dependencies import users_of
 from ctl.projects.watch.loop import Loop, Overlays
 from ctl.projects.watch.overlay import Overlay
+from ctl.projects.watch.rules import has_sync_rules
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -86,8 +88,12 @@ class Engine(Containers):
         self._failed: set[str] = set()
         self._deployed: set[str] = set()
         self._held: Collection[str] = ()
+        self._late: set[str] = set()
+        """The services that had to wait for their first image, until they have started."""
         self._early: set[str] = set()
-        """The services that were started while others waited for their first build or pull."""
+        """Those that were started meanwhile."""
+        self._inputs: dict[str, object] = {}
+        """What each service was last deployed from."""
         self._steps: dict[str, _Step] = {}
         self._inodes: dict[str, dict[str, int]] = {}
         self._listed: list[Container] = []
@@ -122,11 +128,13 @@ class Engine(Containers):
             self._find_stale()
             self._resources.remove_containers(project, kept=self._defined)
             LabeledUp(self._resources, project, {}).create_resources()
-            self._pending, self._failed = {}, set()
+            self._pending = {name: reason for name, reason in self._pending.items() if name in project.services}
             self._deployed &= project.services.keys()
         self._held, self._applied, self.is_deployed = held, project, True
+        due = {*filter(self._has_changed, due)}
         pulled = due - users_of(project, self._loop.builder.builds())
         self._unpulled = (self._unpulled - due) | {*filter(self._needs_pull, pulled)}
+        self._late |= {*held, *self._unpulled} - self._deployed
         self._schedule(due)
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
@@ -200,18 +208,28 @@ class Engine(Containers):
             if any(current.get(path, inode) != inode for path, inode in self._inodes[name].items()):
                 report_progress(f"Restarting {name}: a mounted file was replaced")
                 self._schedule([name], restarts=True)
-        if self._early and not self._missing() and not self._steps:
-            undecided = {name for name in self._early & {*idle} if self._reporter.status(name).state == "starting"}
-            self.retry(self._early & {*idle})
-            self._early = undecided
+        self._late = self._late & self.project.services.keys() - self._deployed
+        for name in () if self._late else self._early & {*idle}:
+            if (state := self._reporter.status(name).state) != "starting":
+                self._early.discard(name)
+            if state == "failed":
+                report_progress(f"Restarting {name}: it had started before the images of other services were ready")
+                self._schedule([name])
+
+    def _has_changed(self, name: str) -> bool:
+        """Whether a deployment has to visit a service, which would run a completed migration again."""
+        project, previous = self.project, self._inputs.get(name)
+        resources = [project.model[kind][key] for kind, key in project.references(name)]
+        image = self._loop.pinned.get(full_name(project.image_of(name))) or self._loop.images.find(
+            project.image_of(name)
+        )
+        self._inputs[name] = project.services[name], resources, image and image.id
+        is_same = previous == self._inputs[name] and name in self._deployed and not has_sync_rules(project, name)
+        return not is_same or not self._reporter.status(name).is_settled
 
     def _needs_pull(self, name: str) -> bool:
         is_forced = self.project.services[name].get("pull_policy") == "always"
         return is_forced or not find(self._client, f"/images/{self.project.image_of(name)}/json")
-
-    def _missing(self) -> set[str]:
-        """The services that wait for their first image."""
-        return {*self._held, *self._unpulled} & self.project.services.keys() - self._deployed
 
     def _advance(self, name: str, overlay: Overlay) -> None:
         project = self.project.choose([name], with_dependencies=False)
@@ -231,7 +249,7 @@ class Engine(Containers):
             return
         del self._pending[name]
         self._inodes[name] = _mounted_inodes(project.services[name])
-        self._early.update([name] if self._missing() else ())
+        self._early.update([name] if self._late - {name} else ())
         steps, files = LabeledUp(self._resources, project, self._loop.pinned), Overlay(dict(overlay.entries))
         self._steps[name] = _Step(partial(self._start, name, steps, files, name in self._restarts), self._loop.wake)
         self._restarts.discard(name)
