@@ -71,7 +71,8 @@ from_apt
 [ -d "$venv/node/node_modules/@grpc/proto-loader" ] || from_npm --prefix "$venv/node" @grpc/grpc-js @grpc/proto-loader
 # Debian 12 has none of these.
 from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose
-from_conda tools helm:kubernetes-helm kube-apiserver:kubernetes-server
+from_conda helm3 helm:kubernetes-helm=3
+from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server
 command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
 if [ $# != 0 ]; then # only the long tests run these
     from_conda tools tilt:tilt k9s:k9s traefik:traefik

@@ -18,7 +18,7 @@ from ctl.dev.skaffold.config import load_config
 from ctl.dev.skaffold.manifests import find_releases, read_objects
 from ctl.dev.skaffold.pipeline import Pipeline, pipeline_of
 from ctl.dev.sources import read_documents
-from ctl.dev.workloads import containers_of, defined_by, template_of
+from ctl.dev.workloads import chart_of, containers_of, defined_by, template_of
 from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose.build_order import base_images, bases_of, full_name
 from ctl.projects.compose.convert import SEEDER_SUFFIX, object_name
@@ -117,7 +117,7 @@ def load_compose_project(selection: Selection, directory: Path, sources: set[Pat
 
 def assign_namespaces(documents: Sequence[Data], default: str, required: str | None) -> None:
     """Give each object its final namespace. Raises CtlError if one has another than the ``required`` one of ``-n``."""
-    for document in documents:
+    for document in (item for item in documents if not chart_of(item)):  # those of a release already have theirs
         metadata = document.setdefault("metadata", {})
         declared = metadata.pop("namespace", None)
         if by_kind(document["apiVersion"], document["kind"]).namespaced:

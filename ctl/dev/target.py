@@ -114,7 +114,7 @@ class Cluster:
             application = load_application(
                 self._selection, Path.cwd(), sources, release, self._context.namespace, self._skaffold.run_hooks
             )
-        assign_namespaces([*filterfalse(chart_of, application.documents)], namespace, self._context.namespace)
+        assign_namespaces(application.documents, namespace, self._context.namespace)
         if not application.is_converted:
             self._prefer_local_images(application.documents)
         self._defined = application.documents
@@ -188,7 +188,7 @@ class Cluster:
             if key in reported or self._needs_check or not self.is_deployed or {*images} & {*self._held}:
                 status = reported.pop(key, None) or ServiceStatus(key.name, "starting", workload=key)
                 statuses.append(replace(status, images=images))
-        return statuses + [*reported.values()]  # an upgrade may render other workloads than the preview has
+        return [*statuses, *reported.values()]  # an upgrade may render other workloads than the preview has
 
     def is_ready(self) -> bool:
         """Whether all workloads are ready or have completed."""

@@ -1,7 +1,7 @@
 """Deploys a chart with helm for ``Namespace.apply``, in a child process.
 
-Arguments: ``KUBECONFIG NAMESPACE CHART RELEASE HAS_RUNTIME IS_UPSTREAM TIMEOUT [FLAG...]``. It prints the release's objects
-as JSON, as they are stored and without hooks.
+Arguments: ``KUBECONFIG NAMESPACE CHART RELEASE HAS_RUNTIME IS_UPSTREAM TIMEOUT [FLAG...]``.
+It prints the release's objects as JSON, as they are stored and without hooks.
 """
 
 import json

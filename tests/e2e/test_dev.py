@@ -367,53 +367,7 @@ def test_the_guide_to_charts_does_what_it_shows(host: Host) -> None:
             else:
                 assert shown in directory.sh(command)
     directory.save("test_chart.py", re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)[0])
-    directory.save("chart/templates/hook.yaml", HOOK.replace("EVENT", "pre-install").replace("CODE", "0"))
-    assert "not pod/shop-chart-test-connection (test)" in directory.sh("python3 -m pytest -p no:asyncio test_chart.py")
-
-
-HOOK = """
-apiVersion: batch/v1
-kind: Job
-metadata: {name: migrate, annotations: {helm.sh/hook: EVENT}}
-spec:
-  backoffLimit: 0
-  template:
-    spec:
-      restartPolicy: Never
-      containers: [{name: migrate, image: tools, imagePullPolicy: Always, command: [python3, -c, "exit(CODE)"]}]
-"""
-PASSWORD = """
-{{- $old := lookup "v1" "Secret" .Release.Namespace "login" }}
-apiVersion: v1
-kind: Secret
-metadata: {name: login}
-data: {password: {{ if $old }}{{ $old.data.password }}{{ else }}{{ randAlphaNum 9 | b64enc }}{{ end }} }
-"""
-
-
-@pytest.mark.long
-@pytest.mark.needs("helm")
-def test_a_chart_waits_for_its_hook_and_keeps_its_password(app: Directory) -> None:
-    namespace = f"-n {app.path.name}"
-    (app.path / "Dockerfile").unlink()
-    app.save("chart/Chart.yaml", "{apiVersion: v2, name: shop, version: 1.0.0}")
-    app.save("chart/values.yaml", "code: 1")
-    app.save("chart/templates/hook.yaml", HOOK.replace("EVENT", "pre-install").replace("CODE", "{{ .Values.code }}"))
-    app.save("chart/templates/login.yaml", PASSWORD)
-    app.sh("ctl up")
-    read_password = f"ctl get secret login {namespace} -o jsonpath={{.data.password}}"
-    with app.running(f"ctl dev {namespace}") as output:
-        output.expect("job/migrate is not ready")
-        assert "not found" in app.sh(read_password, check=False)
-        app.save("chart/values.yaml", "code: 0")
-        output.expect("secret/login created")
-        password = app.sh(read_password)
-        app.save("chart/templates/more/new.yaml", "{{ broken")
-        output.expect("error: helm cannot render chart: .*new.yaml")
-        app.save("chart/templates/more/new.yaml", PASSWORD.replace("login", "second"))
-        output.expect("secret/second created")
-        assert app.sh(read_password) == password
-    app.sh(f"ctl dev --down {namespace}")
+    assert "1 passed" in directory.sh("python3 -m pytest -p no:asyncio test_chart.py")
 
 
 def test_compose_watch_syncs_restarts_and_rebuilds(app: Directory) -> None:

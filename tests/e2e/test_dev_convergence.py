@@ -3,9 +3,7 @@
 import asyncio
 import json
 import random
-import re
 import shutil
-import subprocess
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -18,11 +16,10 @@ from control.api.kinds import by_name, define
 from control.api.serialization.documents import from_json
 from control.api.serialization.encode import to_json
 from control.client import Client, errors
-from ctl.client.objects.charts import Release, _render
 from ctl.dev.application import Selection, load_application
 from ctl.dev.objects import Objects
 from ctl.dev.origin import Origin, project_id
-from ctl.dev.workloads import CHART, PROJECT, key_of, prepare
+from ctl.dev.workloads import PROJECT, key_of, prepare
 from ctl.lib.errors import CtlError
 from ctl.testkit.cluster import TemporaryCluster
 from protos.k8s.apps_v1_pb2 import ControllerRevision, Deployment, StatefulSet
@@ -235,71 +232,15 @@ async def test_down_finds_the_objects_of_a_moved_directory_and_keeps_what_a_char
     assert [*await project.all(Secret)] == ["password"]
 
 
-async def test_the_objects_of_a_chart_wait_for_its_hook(project):
-    def in_chart(document, **annotations):
-        return document | {"metadata": document["metadata"] | {"annotations": {CHART: "1", **annotations}}}
-
-    def documents(**spec):
-        hook = in_chart(workload("Job", "migrate", **spec), **{"helm.sh/hook": "pre-install"})
-        return in_chart(manifest("ConfigMap", "app")), hook, manifest("ConfigMap", "database")
-
-    await project.deploy(*documents(completions=1, parallelism=0))
-    await project.objects.apply_postponed()
-    assert {"app", "database"} & {*await project.all(ConfigMap)} == {"database"}
-    await project.deploy(*documents(completions=0))
-    await project.wait_for(ConfigMap, "app")
-
-
-@pytest.mark.long
-@pytest.mark.needs("helm")
-def test_the_fixture_applies_a_packaged_chart_with_its_own_kind(cluster, tmp_path):
-    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
-    spec = {"group": "chart.test", "scope": "Namespaced", "names": {"kind": "Note", "plural": "notes"}}
-    definition = manifest("CustomResourceDefinition", "notes.chart.test", "apiextensions.k8s.io/v1", spec=spec)
-    spec["versions"] = versions
-    hook = workload("Job", "migrate", completions=0)
-    hook["metadata"]["annotations"] = {"helm.sh/hook": "post-install"}
-    note = "apiVersion: chart.test/v1\nkind: Note\nmetadata:\n  name: {{ .Release.Name }}\nspec: {{ toJson .Values }}"
-    files = {"Chart.yaml": "{apiVersion: v2, name: shop, version: 1.0.0}", "values.yaml": "{a: 1, b: 1, c: 1}"}
-    files |= {"crds/a.yaml": json.dumps(definition), "templates/a.yaml": note, "templates/b.yaml": json.dumps(hook)}
-    for name, text in files.items():
-        (tmp_path / "chart" / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / "chart" / name).write_text(text)
-    subprocess.run(["helm", "package", "chart"], cwd=tmp_path, check=True)
-    with cluster.namespace() as namespace:
-        with pytest.warns(UserWarning, match="rendered without the cluster"):
-            namespace.apply(tmp_path / "shop-1.0.0.tgz", values={"b": 2}, set={"c": "x,y"})
-        assert namespace.get("note/shop")["spec"] == {"a": 1, "b": 2, "c": "x,y"}
-        first_run = namespace.get("job/migrate")["metadata"]["uid"]
-        namespace.apply(tmp_path / "chart", set="a=3")
-        assert namespace.get("note/shop")["spec"] == {"a": 3, "b": 1, "c": 1}
-        assert namespace.get("job/migrate")["metadata"]["uid"] != first_run
-
-
-@pytest.mark.long
-@pytest.mark.needs("helm")
-def test_a_chart_is_not_silently_rendered_without_the_cluster(cluster, tmp_path):
-    def render(template, kubeconfig=cluster.kubeconfig):
-        (tmp_path / "templates/a.yaml").write_text(template)
-        warnings = []
-        return _render(tmp_path, Release(kubeconfig, "default"), warnings.append), warnings
-
-    (tmp_path / "templates").mkdir()
-    (tmp_path / "Chart.yaml").write_text("apiVersion: v2\nname: shop\nversion: 1.0.0\nicon: !custom x\n")
-    if_found = '{{ if lookup "v1" "Namespace" "" "default" }}'
-    name = "{{ .Release.Name }}" + if_found + "-found{{ end }}"
-    template = f"apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\n"
-    text, warnings = render(template)
-    assert "name: shop-found" in text and not warnings
-    text, [warning] = render(template.replace("ConfigMap", "Unknown"))
-    assert "name: shop\n" in text and "lookup finds nothing" in warning and '"Unknown"' in warning
-    with pytest.raises(CtlError, match="pass the old password"):
-        render(template + if_found + '{{ fail "pass the old password" }}{{ end }}')
-    config = re.sub(r"https://[\w.:]+", f"https://127.0.0.1:{free_port()}", cluster.kubeconfig.read_text())
-    (stopped := tmp_path / "kubeconfig").write_text(config)
-    with pytest.raises(CtlError, match="connection refused"):
-        render(template, stopped)
+async def test_an_object_may_grow_beyond_the_size_of_an_annotation_and_shrink_again(project):
+    many = {f"key-{number}": "x" * 100 for number in range(3000)}
+    steps = [{"a": "x" * 300_000, "b": "1"}, {"a": "<" * 100_000}, many | {"b": "1"}, many, {"c": "1"}, many]
+    for data in steps:
+        await project.deploy(manifest("ConfigMap", "large", data=data))
+        assert dict((await project.all(ConfigMap))["large"].data) == data
+        project.stop()
+    await project.deploy(manifest("ConfigMap", "other"))
+    assert "large" not in await project.all(ConfigMap)
 
 
 @pytest.fixture

@@ -72,7 +72,7 @@ class History:
 
     @property
     def deployed(self) -> Secret | None:
-        """The last successful revision, with which an upgrade is compared. Without one, the release needs an install."""
+        """The last successful revision, with which an upgrade is compared. Without one, an install is needed."""
         if self.revisions and status_of(self.revisions[-1]).startswith("uninstall"):
             return None
         return next((item for item in self.revisions[::-1] if status_of(item) in ("deployed", "superseded")), None)

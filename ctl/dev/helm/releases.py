@@ -94,7 +94,7 @@ class Releases:
         return all(state.is_deployed for state in self._states)
 
     def reset(self, application: Application, defined: Sequence[Data]) -> None:
-        """Start on a loaded application, and delete what it no longer has. ``defined`` includes what is not selected."""
+        """Start on a loaded application, and delete what it no longer has. ``defined`` includes unselected objects."""
         self.close()
         selected, had_releases = {*map(key_of, application.documents)}, bool(self._states)
         names = [(release.namespace, release.name) for release in application.releases]

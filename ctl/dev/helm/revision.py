@@ -55,8 +55,8 @@ async def prepare_revision(client: Client, objects: Objects, request: Request, e
     record = render(request.release, is_upgrade)
     if earlier and (regenerated := _regenerated_secret(earlier, record)):
         warn(
-            f"{request.release.chart} generates a new {regenerated} at each upgrade. It is kept until the chart changes "
-            "or 'ctl dev' restarts: set its values, or read it with lookup"
+            f"{request.release.chart} generates a new {regenerated} at each upgrade. It is kept until the chart "
+            "changes or 'ctl dev' restarts: set its values, or read it with lookup"
         )
         record = earlier
     documents = [item for item in objects_of(record) if key_of(item) not in request.skipped]

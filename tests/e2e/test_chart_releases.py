@@ -1,0 +1,174 @@
+"""The Helm releases of ``ctl dev`` and of the pytest fixture on an API server, without containers."""
+
+import json
+import random
+import re
+import subprocess
+from functools import partial
+
+import pytest
+from e2e import test_dev_convergence
+from e2e.test_dev_convergence import STORAGE, Project, manifest, random_objects, workload
+from support import charts
+from support.charts import BOTH_VERSIONS, PASSWORD, mainly_with
+from support.reservations import free_port
+from support.waiting import until
+
+from control.apiserver.rpc.service import KUBERNETES
+from ctl.client.context import Context
+from ctl.client.helm.history import HISTORY_MAX
+from ctl.client.helm.program import run_helm
+from ctl.client.objects.charts import NO_CLUSTER, Release, preview, with_name
+from ctl.dev.application import load_application
+from ctl.dev.choice import Selection
+from ctl.dev.helm.ownership import uninstall
+from ctl.dev.helm.releases import Releases
+from ctl.dev.workloads import prepare
+from ctl.lib.errors import CtlError
+from knarr.rpc.blocking_client import run_blocking
+
+pytestmark = [pytest.mark.timeout(600), pytest.mark.needs("helm"), pytest.mark.xdist_group("chart-releases")]
+cluster, helm = test_dev_convergence.cluster, charts.helm
+
+
+def write(directory, files):
+    for name, text in {"Chart.yaml": charts.METADATA, **files}.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text if isinstance(text, str) else "\n---\n".join(map(json.dumps, text)))
+
+
+def hook(events, **spec):
+    job = workload("Job", "migrate", **spec)
+    job["metadata"]["annotations"] = {"helm.sh/hook": events, "helm.sh/hook-delete-policy": "hook-succeeded"}
+    return job
+
+
+class Chart(Project):
+    """The steps of ``ctl dev`` for a chart, with a blocking client."""
+
+    def __init__(self, client, directory, kit):
+        super().__init__(client, directory, kit.namespace)
+        self.kit = kit
+
+    def install(self, documents, name="", plain=()):
+        """Deploy the chart beside ``plain`` objects, and return the error, if any."""
+        write(self.directory, {"templates/all.yaml": documents})
+        selection, release = (
+            Selection([str(self.directory)], release=name),
+            Release(self.kit.kubeconfig, self.namespace),
+        )
+        application = load_application(selection, self.directory, set(), release)
+        plain = [item | {"metadata": item["metadata"] | {"namespace": self.namespace}} for item in plain]
+        application.documents.extend(plain)
+        without_images = partial(prepare, project_id=self.objects.project, service_of=lambda _: None, versions={})
+        releases, errors = Releases(self.client, self.objects, None, without_images), []
+        releases.reset(application, application.documents)
+        run_blocking(self.objects.apply(plain, False, True))
+        releases.request({}, ())
+
+        def is_done():
+            errors.extend(releases.poll(is_building=False))
+            return errors or releases.is_deployed
+
+        until(is_done, "helm", 120)
+        return "".join(errors)
+
+    def contents(self):
+        return {key: item for key, item in run_blocking(self.state()).items() if not key[1].startswith("sh.helm.")}
+
+    def take_down(self):
+        run_blocking(self.objects.delete_all(True, partial(uninstall, kubeconfig=self.kit.kubeconfig)))
+
+
+@pytest.fixture
+def chart(cluster, helm, tmp_path):
+    with cluster.namespace() as kit:
+        client = Context(config=str(kit.kubeconfig)).client(blocking=True)
+        yield (instance := Chart(client, tmp_path, kit))
+        instance.take_down()
+        run_blocking(client.aclose())
+
+
+@mainly_with(3)
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3))])
+def test_any_edits_and_failures_end_like_a_fresh_installation(chart, seed):
+    rng, kinds = random.Random(seed), ["Service", "ConfigMap", "Secret", "Deployment", "StatefulSet", "Job"]
+    for fails in True, False, True, True, False, False:
+        documents = [document for kind in kinds for document in random_objects(rng, kind)]
+        error = chart.install(documents + [workload("Deployment", "bad", replicas=-1)] * fails)
+        assert '"bad" is invalid' in error if fails else not error
+    edited = chart.contents()
+    chart.take_down()
+    assert run_blocking(chart.state()) == {}
+    assert not chart.install(documents)
+    assert edited == chart.contents() and len(edited) == len(documents)
+
+
+@mainly_with(4)
+def test_an_object_outlives_a_new_release_name_and_a_move_to_a_manifest(chart):
+    secret, other = manifest("Secret", "login"), manifest("ConfigMap", "other")
+    assert not chart.install([secret, manifest("PersistentVolumeClaim", "rows", spec=STORAGE)])
+    uid = chart.kit.get("secret/login")["metadata"]["uid"]
+    assert not chart.install([secret], "renamed")
+    assert not chart.install([other], "renamed", plain=[secret])
+    assert chart.kit.get("secret/login")["metadata"]["uid"] == uid
+    assert "deletionTimestamp" not in chart.kit.get("pvc/rows")["metadata"]
+    assert run_helm(["list", "--short"], chart.kit.kubeconfig) == "renamed\n"
+    chart.kit.apply(foreign := manifest("ConfigMap", "foreign"))
+    assert "cannot be imported into the current release" in chart.install([foreign], "renamed")
+
+
+@pytest.mark.long
+@BOTH_VERSIONS
+def test_the_history_is_bounded(chart):
+    for number in range(HISTORY_MAX + 2):
+        assert not chart.install([manifest("ConfigMap", "a", data={"number": str(number)})])
+    assert len(chart.kit.get("secrets", selector="owner=helm")) == HISTORY_MAX
+
+
+@BOTH_VERSIONS
+def test_the_fixture_installs_and_upgrades_a_release(cluster, helm, tmp_path):
+    with cluster.namespace() as first, cluster.namespace() as second:
+        group, directory = f"{first.namespace}.test", tmp_path / "chart"
+        role = manifest("ClusterRole", group, "rbac.authorization.k8s.io/v1")
+        stuck = hook("post-install", completions=1, parallelism=0)
+        write(
+            directory, {"templates/a.yaml": PASSWORD, "templates/b.yaml": [role, stuck], "values.yaml": "{a: 1, b: 1}"}
+        )
+        with pytest.raises(CtlError, match=r"cannot deploy the Helm release shop: .*post-install"):
+            first.apply(directory, timeout=1)
+        password = first.get("secret/login")["data"]
+        note = f"apiVersion: {group}/v1\nkind: Note\nmetadata: {{name: a}}\nspec: {{{{ toJson .Values }}}}"
+        write(directory, {"crds/a.yaml": charts.definition(group), "templates/c.yaml": note})
+        write(directory, {"templates/b.yaml": [role, hook("post-install", completions=0)]})
+        subprocess.run(["helm", "package", "chart"], cwd=tmp_path, check=True)
+        stored = {
+            obj["kind"]: obj for obj in first.apply(tmp_path / "shop-1.2.3.tgz", values={"b": 2}, set={"c": "x,y"})
+        }
+        assert stored["Note"]["spec"] == {"a": 1, "b": 2, "c": "x,y"} and not first.get("jobs")
+        stored = {obj["kind"]: obj for obj in first.apply(directory, wait=False)}
+        assert stored["Note"]["spec"] == {"a": 1, "b": 1} and stored["Secret"]["data"] == password
+        assert json.loads(run_helm(["list", "--output=json"], first.kubeconfig))[0]["revision"] == "2"
+        assert {obj["kind"] for obj in second.apply(directory, wait=False)} == {*stored}
+
+
+@BOTH_VERSIONS
+def test_a_preview_sees_the_cluster_if_there_is_one(cluster, helm, tmp_path):
+    def render(template, kubeconfig=cluster.kubeconfig, metadata=""):
+        metadata = f"apiVersion: v2\nname: shop\nversion: 1.0.0\nicon: !custom x\n{metadata}"
+        write(tmp_path, {"templates/a.yaml": template, "Chart.yaml": metadata})
+        return preview(with_name(Release(kubeconfig, "default", chart=str(tmp_path)))).objects[0]["metadata"]["name"]
+
+    if_found = '{{ if lookup "v1" "Namespace" "" "default" }}'
+    name = "{{ .Release.Name }}" + if_found + '-{{ .Capabilities.APIVersions.Has "v1/Pod" }}{{ end }}'
+    template = f"apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}"
+    assert render(template) == "shop-true"
+    assert render(template + "-{{ .Capabilities.KubeVersion }}", NO_CLUSTER) == f"shop-{KUBERNETES}.0"
+    with pytest.raises(CtlError, match="pass the old password"):
+        render(template + if_found + '{{ fail "pass the old password" }}{{ end }}')
+    with pytest.raises(CtlError, match=f"Run: helm dependency build {tmp_path}"):
+        render(template, NO_CLUSTER, "dependencies: [{name: db, version: 1.0.0}]")
+    config = re.sub(r"https://[\w.:]+", f"https://127.0.0.1:{free_port()}", cluster.kubeconfig.read_text())
+    (stopped := tmp_path / "kubeconfig").write_text(config)
+    with pytest.raises(CtlError, match="connection refused"):
+        render(template, stopped)

@@ -1,0 +1,232 @@
+"""``ctl dev`` with Helm 3 and 4: hooks, recovery, ownership, and what the last release has deployed."""
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from e2e import test_dev
+from e2e.test_dev import TIMEOUT_S, Directory
+from support import charts, releases
+from support.charts import BOTH_VERSIONS, PASSWORD, mainly_with
+from support.rootless_host import USER
+from support.waiting import until
+
+pytestmark = [*test_dev.pytestmark, pytest.mark.needs("helm"), pytest.mark.xdist_group("dev-charts")]
+host, app, helm = test_dev.host, test_dev.app, charts.helm
+
+CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+FAILED = "error: cannot deploy the Helm release shop: "
+
+
+def manifest(kind: str, name: str, version: str = "v1", annotations: dict | None = None, **fields: object) -> str:
+    metadata = {"name": name, "annotations": annotations or {}}
+    return "---\n" + json.dumps({"apiVersion": version, "kind": kind, "metadata": metadata, **fields}) + "\n"
+
+
+def pod_spec(image: str = "shop", **fields: object) -> dict:
+    container = {"name": "main", "image": image, "imagePullPolicy": "Always", **fields}
+    return {"containers": [container], "terminationGracePeriodSeconds": 0}
+
+
+def workload(name: str, kind: str = "Deployment", image: str = "shop", **spec: object) -> str:
+    template = {"metadata": {"labels": {"app": name}}, "spec": pod_spec(image)}
+    return manifest(
+        kind, name, "apps/v1", spec={"selector": {"matchLabels": {"app": name}}, "template": template, **spec}
+    )
+
+
+def hook(name: str, events: str, code: str = "", policy: str = "before-hook-creation", **spec: object) -> str:
+    """A Job that prints the page in its image, and then runs ``code``. A test is a Pod."""
+    program = f"import time; print('{name} sees', open('/site/index.html').read(), flush=True); {code}"
+    pod = pod_spec(command=["python3", "-c", program]) | {"restartPolicy": "Never"}
+    annotations = {"helm.sh/hook": events, "helm.sh/hook-delete-policy": policy}
+    if events == "test":
+        return manifest("Pod", name, "v1", annotations, spec=pod)
+    return manifest("Job", name, "batch/v1", annotations, spec={"backoffLimit": 0, "template": {"spec": pod}, **spec})
+
+
+class Shop(Directory):
+    """A project with a chart, in a namespace of its own."""
+
+    def __init__(self, app: Directory) -> None:
+        super().__init__(app.host, app.path)
+        self.namespace = app.path.name
+        self.dev = f"ctl dev -n {self.namespace}"
+
+    def template(self, name: str, *documents: str) -> None:
+        self.save(f"chart/templates/{name}.yaml", "".join(documents))
+
+    def helm(self, words: str) -> str:
+        return self.sh(f'eval "$(ctl env 2>/dev/null)" && helm -n {self.namespace} {words}')
+
+    def get(self, target: str, path: str = ".metadata.uid") -> str:
+        return self.sh(f"ctl get -n {self.namespace} {target} --ignore-not-found -o 'jsonpath={{{path}}}'")
+
+    def history(self) -> list[str]:
+        return [revision["status"] for revision in json.loads(self.helm("history shop -o json"))]
+
+
+@pytest.fixture
+def shop(app: Directory, helm: None) -> Iterator[Shop]:
+    project = Shop(app)
+    project.save("chart/Chart.yaml", charts.METADATA)
+    project.template("login", PASSWORD)
+    project.sh("ctl up")
+    yield project
+    project.sh(f"{project.dev} --down --volumes")
+    assert project.get("secrets,deployments,jobs", ".items[*].metadata.name") == ""
+
+
+@BOTH_VERSIONS
+def test_hooks_and_tests_run_the_built_image_and_a_failed_install_is_repeated(shop: Shop) -> None:
+    shop.template("app", workload("web"), hook("check", "test"), hook("migrate", "pre-upgrade"))
+    shop.template("seed", hook("seed", "pre-install", "time.sleep(1); exit(1)", ttlSecondsAfterFinished=1))
+    with shop.running(shop.dev) as output:
+        output.expect(f"{FAILED}.*pre-install")
+        until(lambda: not shop.get("job/seed"), "the failed hook to expire", TIMEOUT_S)
+        assert not shop.get("secret/login")
+        shop.template("seed", hook("seed", "pre-install"))
+        output.expect("(?s)job/seed has completed.*deployment/web is ready")
+        password = shop.get("secret/login", ".data")
+        shop.save("site/index.html", "two")
+        output.expect("migrate sees two")
+        output.expect("(?s)Helm release shop upgraded.*deployment/web is ready")
+        output.expect("Warning: job/seed is only an install hook")
+    assert shop.history() == ["superseded", "deployed"]
+    assert "check sees two" in shop.helm("test shop --logs")
+    assert ":dev-" in shop.get("pod/check", "..image") and shop.get("secret/login", ".data") == password
+
+
+@mainly_with(3)
+def test_the_release_is_what_helm_installs(shop: Shop) -> None:
+    texts = ["{{ .Values }} {{{", "a\n---\nb\n\n", "no", "y", "1e3", "0o17", "\U0001f600\x85\t ", "1_0", "wait...\n"]
+    shop.save("dev.yaml", json.dumps({"texts": texts}, ensure_ascii=False).replace("\x85", "\\u0085"))
+    shop.save("chart/templates/NOTES.txt", "Welcome to {{ .Release.Name }}: {{ first .Values.texts }}")
+    shop.template(
+        "seen",
+        "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: seen}\ndata:\n  large: {{ repeat 300000 `x` }}\n",
+        "  cluster: {{ .Capabilities.KubeVersion }} {{ .Capabilities.APIVersions.Has `apps/v1/Deployment` }}\n",
+        "{{ range $i, $text := .Values.texts }}  text{{ $i }}: {{ quote $text }}\n{{ end }}",
+    )
+    (shop.path / "Dockerfile").unlink()
+
+    def observe() -> list[str]:
+        return [shop.get("configmap/seen", ".data"), shop.helm("get values shop"), shop.helm("get notes shop")]
+
+    shop.helm("install shop ./chart --create-namespace --values dev.yaml")
+    expected, password = observe(), shop.get("secret/login", ".data")
+    with shop.running(f"{shop.dev} --values dev.yaml") as output:
+        remedy = output.expect(f"{FAILED}it already exists.* with its data: (.*)\n")[1]
+        assert shop.history() == ["deployed"]
+        shop.sh(remedy)
+        shop.save("chart/crds/notes.yaml", charts.definition(group := f"{shop.namespace}.test"))
+        shop.template("note", manifest("Note", "first", f"{group}/v1"))
+        output.expect("Helm release shop upgraded")
+        until(lambda: shop.get(f"notes.{group}/first"), "the object of the new kind", TIMEOUT_S)
+    assert observe() == expected and shop.get("secret/login", ".data") == password
+    assert "shop-1.2.3" in shop.helm("list")
+
+
+@mainly_with(4)
+def test_an_install_and_an_upgrade_recover_from_sigkill(shop: Shop) -> None:
+    passwords = set()
+    for operation, outcome in ("install", "installed"), ("upgrade", "upgraded"):
+        stuck = hook(operation, f"post-{operation}", "time.sleep(999)", "hook-succeeded")
+        shop.template("app", stuck, manifest("ConfigMap", "a", data={"old": "1"}), manifest("ConfigMap", "b"))
+        with subprocess.Popen([*shop.host.as_user, "env", f"--chdir={shop.path}", *shop.dev.split()]) as process:
+            try:
+                until(lambda name=operation: shop.get(f"job/{name}"), "the hook", TIMEOUT_S)
+            finally:
+                process.kill()
+        until(lambda: f"--namespace={shop.namespace}" not in shop.sh("ps -eww -o args"), "helm to exit", TIMEOUT_S)
+        assert shop.history()[-1] == f"pending-{operation}"
+        passwords.add(shop.get("secret/login", ".data"))
+        fixed = hook(operation, f"post-{operation}", "print('fixed'); time.sleep(1)", "hook-succeeded")
+        shop.template("app", fixed, manifest("ConfigMap", "a", data={"new": "1"}))
+        with shop.running(shop.dev) as output:
+            output.expect(f"Helm release shop {outcome}")
+        assert shop.get("configmap/a", ".data") == '{"new":"1"}' and not shop.get("configmap/b")
+    assert passwords == {shop.get("secret/login", ".data")}
+    assert shop.history() == ["superseded", "failed", "deployed"]
+
+
+@mainly_with(4)
+def test_a_chart_of_the_last_release_is_adopted_and_keeps_its_data_through_a_move_and_down(shop: Shop) -> None:
+    (release := Path(f"{shop.path}-release")).mkdir()
+    releases.unpack(releases.WITH_SNAPSHOTS, release)
+    database = workload("db", "StatefulSet", volumeClaimTemplates=[{"metadata": {"name": "data"}, "spec": CLAIM}])
+    uploads = manifest(
+        "PersistentVolumeClaim", "uploads", "v1", {"helm.sh/hook": "pre-install,pre-upgrade"}, spec=CLAIM
+    )
+    shop.template("db", database, uploads, manifest("PersistentVolumeClaim", "rows", spec=CLAIM))
+    shop.template("seed", hook("seed", "pre-install"))
+    shop.template("settings", manifest("ConfigMap", "a", data={"old": "1"}), manifest("ConfigMap", "b"))
+    with shop.running(f"PYTHONPATH={release} PYTHONWARNINGS= python3 -m {shop.dev}") as output:
+        output.expect("statefulset/db is ready")
+
+    def claims() -> str:
+        return shop.get("pvc", ".items[*].metadata['uid', 'deletionTimestamp']".replace("'", "'\\''"))
+
+    data, password, pod, seed = claims(), shop.get("secret/login", ".data"), shop.get("pod/db-0"), shop.get("job/seed")
+    shop.template("settings", manifest("ConfigMap", "a", data={"new": "1"}))
+    with shop.running(shop.dev) as output:
+        output.expect("(?s)are now the Helm release shop.*statefulset/db is ready")
+    assert (shop.get("pod/db-0"), shop.get("job/seed")) == (pod, seed)
+    assert shop.get("configmap/a", ".data") == '{"new":"1"}' and not shop.get("configmap/b")
+    shop.path = shop.path.rename(f"{shop.path}-moved")
+    with shop.running(shop.dev) as output:
+        output.expect("(?s)The project was moved.*Helm release shop upgraded")
+    assert shop.get("secret/login", ".data") == password
+    assert "statefulset/db deleted" in shop.sh(f"{shop.dev} --down")
+    assert claims() == data and len(data.split()) == 3 and shop.helm("list -q") == ""
+
+
+@pytest.mark.long
+@BOTH_VERSIONS
+def test_a_failed_build_and_a_selection_leave_the_other_workloads_alone(shop: Shop) -> None:
+    random = manifest("Secret", "random", stringData={"password": "{{ randAlpha 9 }}"})
+    shop.template("app", workload("web"), workload("api", image="api"), random)
+    shop.save("api/Dockerfile", "FROM tools\nCOPY missing /\n")
+    with shop.running(dev := f"{shop.dev} --image shop --image api=api") as output:
+        output.expect("deployment/web is ready")
+        password = shop.get("secret/random", ".data")
+        assert not shop.get("deployment/api")
+        shop.save("api/Dockerfile", 'FROM tools\nCMD ["python3", "-m", "http.server"]\n')
+        output.expect("(?s)Warning: chart generates a new secret/random.*deployment/api is ready")
+        assert shop.get("secret/random", ".data") == password
+    shop.template("app", workload("web", replicas=2), workload("api", image="api", replicas=2))
+    with shop.running(f"{dev} web") as output:
+        output.expect("Helm release shop upgraded")
+    assert shop.get("deployment api web", "..spec.replicas") == "1 2"
+
+
+@pytest.mark.long
+@BOTH_VERSIONS
+def test_a_change_interrupts_a_stuck_hook_and_a_sync_needs_no_upgrade(shop: Shop) -> None:
+    rule = {"path": "site", "action": "sync", "target": "/site"}
+    shop.save(
+        "compose.yaml", json.dumps({"services": {"web": {"image": "shop", "build": ".", "develop": {"watch": [rule]}}}})
+    )
+    shop.save("part/Chart.yaml", "{apiVersion: v2, name: part, version: 1.0.0}")
+    shop.save("part/templates/web.yaml", workload("web"))
+    dependency = "dependencies: [{name: part, version: 1.0.0, repository: 'file://../part'}]"
+    shop.save("chart/Chart.yaml", charts.METADATA.replace("}", f", {dependency}}}"))
+    shop.template("seed", hook("seed", "pre-install", "time.sleep(999)"), hook("farewell", "pre-delete", "exit(1)"))
+    os.chown(shop.path / "chart", USER, USER)
+    with shop.running(f"{shop.dev} -f chart") as output:
+        output.expect("(?s)helm dependency build.*seed sees one")
+    assert "is interrupted" in output.path.read_text() and shop.history() == ["failed"]
+    with shop.running(f"{shop.dev} -f chart") as output:
+        output.expect("Installing Helm release")
+        shop.template("seed", hook("seed", "pre-install"), hook("farewell", "pre-delete", "exit(1)"))
+        output.expect("deployment/web is ready")
+        shop.save("site/index.html", "two")
+        output.expect("Synced web")
+        shop.template("broken", "{{ broken")
+        output.expect("error: helm cannot render chart: .*broken.yaml")
+    assert shop.history() == ["deployed"]
+    assert re.search("(?s)cannot uninstall.*farewell.*deployment/web deleted", shop.sh(f"{shop.dev} --down"))
