@@ -17,7 +17,7 @@ from ctl.dev.skaffold.artifacts import find_artifacts, model_of_artifacts
 from ctl.dev.skaffold.config import load_config
 from ctl.dev.skaffold.manifests import find_releases, read_objects
 from ctl.dev.skaffold.pipeline import Pipeline, pipeline_of
-from ctl.dev.sources import read_documents
+from ctl.dev.sources import find_manifests, read_documents
 from ctl.dev.workloads import chart_of, containers_of, defined_by, template_of
 from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose.build_order import base_images, bases_of, full_name
@@ -172,6 +172,9 @@ def _render(
     try:
         documents = read_objects(config, namespace, sources)
         rendered, releases = read_releases(releases, sources)
+        if not documents and not rendered and not config.profiles and (found := find_manifests(Path.cwd(), sources)):
+            warn(f"{config.modules[-1].file} lists no manifests, so {', '.join(map(relpath, found))} is deployed")
+            documents, releases = read_documents(found, base, sources)
         if not documents and not rendered:
             profiles = (name for name, is_active in config.profiles.items() if not is_active)
             commands = format_commands([shlex.join(["ctl", "dev", "--profile", name]) for name in profiles])

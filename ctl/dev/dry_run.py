@@ -209,7 +209,8 @@ def _format_plan(plan: Data) -> Iterator[str]:
     sections = {
         "Build": _lines(
             plan["build"],
-            "{image} from {dockerfile} in {context}|, target {target}|, arguments {args}|, after {requires}| ({reason})",
+            "{image} from {dockerfile} in {context}|, target {target}|, arguments {args}"
+            "|, after {requires}| ({reason})",
         ),
         "Deploy": _lines(plan["releases"], "Helm release {name}| of {chart}")
         + _lines(plan["deploy"], "{kind} {name}| in {namespace}|: {images}"),

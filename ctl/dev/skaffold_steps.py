@@ -1,7 +1,7 @@
 """Adds the sync rules, hooks and port forwards of skaffold.yaml to the edit loop.
 
-The loop watches each context with one rule that rebuilds. ``classify`` then drops the files that the Dockerfile does not
-use, and turns those of a sync rule into syncs. That needs the current Dockerfile and the built image's WORKDIR.
+The loop watches each context with one rule that rebuilds. ``classify`` then drops the files that the Dockerfile does
+not use, and turns those of a sync rule into syncs. That needs the current Dockerfile and the built image's WORKDIR.
 """
 
 import json
@@ -75,7 +75,8 @@ class SkaffoldSteps(Extension):
 
     def has_sync_rules(self, name: str) -> bool:
         """Whether files may be synced to the containers of a service."""
-        return name in self._pipeline.artifacts and "sync" in self._pipeline.artifacts[name].data
+        has_containers = [name] in self._application.services_by_image.values()  # a base image must be rebuilt
+        return has_containers and name in self._pipeline.artifacts and "sync" in self._pipeline.artifacts[name].data
 
     def classify(self, changes: Sequence[Change]) -> list[Change]:
         """See ``Extension``."""
@@ -205,7 +206,8 @@ class SkaffoldSteps(Extension):
         """The forward with the namespace of its object, and the workloads that serve it."""
         documents = self._application.documents
         named = [item for item in documents if str(key_of(item)) == forward.resource]
-        named = [item for item in named if key_of(item).namespace == forward.namespace] or named
+        if forward.namespace and not self._context.namespace:  # -n moves the whole application
+            named = [item for item in named if key_of(item).namespace == forward.namespace]
         if not named:
             return forward._replace(namespace=forward.namespace or self._context.current_namespace()), []
         workloads = [item for item in filter(template_of, documents) if item is named[0] or selects(named[0], [item])]

@@ -5,6 +5,7 @@ builder that we lack, or if following it would delete objects that were deployed
 """
 
 import io
+import shlex
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stderr, suppress
 from dataclasses import replace
@@ -14,6 +15,7 @@ from pathlib import Path
 from control.api.kinds import by_kind
 from control.client import Client, errors
 from ctl.client.objects.charts import Release
+from ctl.client.objects.manifests import Kustomization
 from ctl.dev.application import Application, load_application
 from ctl.dev.choice import Choice, Selection, choose_files, tilt_notes
 from ctl.dev.skaffold.config import load_config
@@ -34,9 +36,8 @@ def settle_files(
     choice = choose_files(selection, directory, set())
     if choice.skaffold_file and not (selection.files or selection.profiles or selection.modules or choice.is_searched):
         plain = replace(selection, may_use_skaffold=False, may_search=False)
-        reason = _unsupported_part(choice, plain, directory, release) or (
-            find_own and _endangered_object(selection, plain, directory, release, find_own)
-        )
+        reason = find_own and _endangered_object(selection, plain, directory, release, find_own)
+        reason = _unusable_part(choice, plain, directory, release) or reason
         if reason:
             unused, selection = relpath(choice.skaffold_file), plain
             choice = choose_files(selection, directory, set())
@@ -55,13 +56,19 @@ def own_annotations(client: Client, project: str, key: Key, api_version: str) ->
     return None
 
 
-def _unsupported_part(choice: Choice, plain: Selection, directory: Path, release: Release) -> str:
+def _unusable_part(choice: Choice, plain: Selection, directory: Path, release: Release) -> str:
     try:
         load_config(Path(choice.skaffold_file), directory, (), (), plain.images, set())
-    except CtlError as err:  # the load reports the other errors
-        application = _try_load(plain, directory, release) if isinstance(err, UnsupportedError) else None
-        if application and application.project.services:
+    except CtlError as err:  # without a reason, the load reports it
+        application = _try_load(plain, directory, release)
+        if application and application.project.services and isinstance(err, UnsupportedError):
             return f"with images from the Dockerfiles, because of this:\n{err}"
+        if application:
+            files = choose_files(plain, directory, set()).files
+            flags = (
+                f"{'-k' if isinstance(name, Kustomization) else '-f'} {shlex.quote(relpath(name))}" for name in files
+            )
+            report_progress(f"To deploy without {relpath(choice.skaffold_file)}, run: ctl dev {' '.join(flags)}")
     return ""
 
 

@@ -1,7 +1,10 @@
 """Reads a skaffold.yaml and the local modules that it requires. Changes nothing."""
 
 import os
+import re
+import shlex
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from os.path import relpath
 from pathlib import Path
@@ -10,8 +13,9 @@ import yaml
 
 from control.api.codec import DecodeError
 from control.api.serialization import yaml_io
+from ctl.dev.discovery.candidates import format_commands
 from ctl.dev.discovery.dockerfiles import base_name
-from ctl.dev.skaffold.profiles import active_profiles, apply_profile
+from ctl.dev.skaffold.profiles import active_profiles, apply_profile, is_for_local_clusters
 from ctl.dev.skaffold.schema import BUILDERS, CONFIG, PROFILE, Findings, Scalar, UnsupportedError, check
 from ctl.lib.console.text_files import read_text
 from ctl.lib.errors import CtlError, fail
@@ -64,12 +68,19 @@ class Config:
     def expand(self, template: str, variables: Mapping[str, str] | None = None) -> str:
         """Render a templated field with the environment and ``variables``. Raises CtlError."""
         try:
-            text = render(template, Fields({**self.environment, **(variables or {})}))
+            text = render(_without_default(template), Fields({**self.environment, **(variables or {})}))
         except CtlError as err:
             fail(f"cannot expand {template} ({err}): compute the value in an environment variable, and use that")
         if "<no value>" in text:
             warn(f"{template} becomes {text}: set the variable in the environment or in skaffold.env")
         return text
+
+
+def _without_default(template: str) -> str:
+    """Express Sprig's ``default``, the one addition to Go's templates that is common, by ``or``."""
+    operand = r"""("(?:[^"\\]|\\.)*"|[.\w]+)"""
+    template = re.sub(rf"(\{{\{{-?|\()\s*default\s+{operand}\s+{operand}", r"\1 or \3 \2", template)
+    return re.sub(rf"(\{{\{{-?|\()\s*{operand}\s*\|\s*default\s+{operand}", r"\1 or \2 \3", template)
 
 
 def load_config(
@@ -79,13 +90,18 @@ def load_config(
     config = Config(_read_environment(root / "skaffold.env", sources))
     requested = [*filter(None, (",".join(profiles) or config.environment.get("SKAFFOLD_PROFILE", "")).split(","))]
     reader = _Reader(config, requested, modules, [flag.partition("=")[0] for flag in images], sources)
-    reader.read_file(file, _base_directory(file, root), (), (), is_required=not modules)
+    directory = _base_directory(file, root)
+    reader.read_file(file, directory, (), (), is_required=not modules)
     for kind, names, known in (("profile", requested, config.profiles), ("module", modules, reader.names)):
         if unknown := [name for name in names if name.removeprefix("-") not in known]:
             fail(f"{relpath(file)} has no {kind} {unknown[0]}: it has {', '.join(sorted(known)) or 'none'}")
     if errors := config.findings.errors:
-        others = [name for name, is_active in config.profiles.items() if not is_active]
-        hints = [f"To try another profile, specify --profile: {', '.join(others)}"] if others else []
+        commands = [
+            shlex.join(["ctl", "dev", "-f", relpath(file), "--profile", ",".join([*requested, name])])
+            for name in config.profiles
+            if reader.is_supported_with(name, file, directory)
+        ]
+        hints = [f"Or use a profile that avoids this:{format_commands(commands)}"] if commands else []
         if len(reader.names) > 1:
             hints.append(f"To run only some modules, specify --module: {', '.join(sorted(reader.names))}")
         raise UnsupportedError("\n".join([*errors, *hints]))
@@ -158,11 +174,26 @@ class _Reader:
         if missing:
             fail(f"{where} there is no module {min(missing)}: correct requires.configs, or set metadata.name")
 
+    def is_supported_with(self, profile: str, file: Path, directory: Path) -> bool:
+        """Whether the file would need nothing unsupported with one more profile."""
+        trial = _Reader(
+            Config(self.config.environment), [*self.profiles, profile], self.selected, self.overridden, set()
+        )
+        with suppress(CtlError):
+            trial.read_file(file, directory, (), (), is_required=not self.selected)
+            return not trial.config.findings.errors
+        return False
+
     def _apply_profiles(self, document: Data, requested: Sequence[str], where: str) -> tuple[Data, set[str]]:
         profiles = check(document.pop("profiles", None) or [], [PROFILE], f"{where} profiles", Findings())
         active = active_profiles(profiles, requested, self.config.environment)
         for profile in profiles:
             self.config.profiles[profile["name"]] = self.config.profiles.get(profile["name"]) or profile in active
+            if not requested and profile not in active and is_for_local_clusters(profile):
+                text = (
+                    f"a profile for other local clusters is not active: to use it, specify --profile {profile['name']}"
+                )
+                self.config.findings.warnings.append(text)
         for profile in active:
             document = apply_profile(document, profile, where)
         return document, {profile["name"] for profile in active}

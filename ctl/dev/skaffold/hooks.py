@@ -49,14 +49,16 @@ class HostHooks:
         runs.append(run := _Run(runs[-1].paths if runs else set()))
         name = f"the hook {hook.phase} ({shlex.join(hook.command)})"
         try:
-            if code := self._execute(hook, environment, log):
-                fail(f"{name} exited with code {code}")
+            code, last_line = self._execute(hook, environment, log)
+            if code:
+                fail(f"{name} exited with code {code}{last_line and f': {last_line}'}")
         except OSError as err:
             fail(f"cannot run {name}: {err.filename}: {err.strerror}")
         finally:
             run.ended_ns = time.time_ns()
 
-    def _execute(self, hook: Hook, environment: Mapping[str, str], log: Callable[[str], object]) -> int:
+    def _execute(self, hook: Hook, environment: Mapping[str, str], log: Callable[[str], object]) -> tuple[int, str]:
+        text = ""
         with subprocess.Popen(
             hook.command,
             cwd=hook.directory,
@@ -67,9 +69,9 @@ class HostHooks:
         ) as process:
             self._processes.add(process)
             for line in process.stdout or ():
-                log(line.decode(errors="replace").rstrip())
+                log(text := line.decode(errors="replace").rstrip())
         self._processes.discard(process)
-        return process.returncode
+        return process.returncode, text
 
     def has_written(self, change: Change) -> bool:
         """Whether a change is the work of a hook, and should be dropped."""

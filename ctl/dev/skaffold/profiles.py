@@ -29,6 +29,12 @@ def active_profiles(profiles: Sequence[Data], requested: Sequence[str], environm
     return [*active.values()]
 
 
+def is_for_local_clusters(profile: Data) -> bool:
+    """Whether the context of minikube, kind or a similar cluster would activate a profile."""
+    contexts = (condition.get("kubeContext", "") for condition in profile.get("activation", ()))
+    return any(re.match(r"(?!!).*(minikube|kind|k3d|desktop|orbstack|colima)", context) for context in contexts)
+
+
 def apply_profile(config: Data, profile: Data, where: str) -> Data:
     """The configuration with the profile's sections, and then its patches. Raises CtlError."""
     result: Any = _overlay(config, {key: profile[key] for key in PIPELINE if key in profile})

@@ -40,7 +40,7 @@ _CACHE = NoEffect("builds use the local cache")
 _STATUS = NoEffect("ctl dev reports the state of each service until you stop it")
 _REMOTE = Unsupported("copy it into the project, and refer to it by its path")
 _RENDER = Unsupported("save the output of 'skaffold render' in a file, and list that under manifests.rawYaml")
-_BUILDER = Unsupported("write a Dockerfile, and replace this builder with 'docker: {}' or specify --image NAME=DIR")
+_BUILDER = Unsupported("to build from a Dockerfile, replace this builder with 'docker: {}' or specify --image NAME=DIR")
 BUILDERS = ("bazel", "buildpack", "buildpacks", "custom", "jib", "jibGradle", "jibMaven", "ko", "plugin")
 
 _HOST_HOOK = {REQUIRED: ["command"], "command": [str], "os": [str], "dir": str}
@@ -86,7 +86,8 @@ _RELEASE = {
     REQUIRED: ["name"],
     **dict.fromkeys(("name", "chartPath", "remoteChart", "repo", "version", "namespace"), str),
     **dict.fromkeys(("setValues", "setValueTemplates", "artifactOverrides", "values", "overrides"), dict),
-    **dict.fromkeys(("remote", "skipBuildDependencies"), bool),
+    "remote": bool,
+    "skipBuildDependencies": NoEffect("only missing dependencies are built"),
     "setFiles": _STRINGS,
     "valuesFiles": [str],
     "dependsOn": [str],
