@@ -63,6 +63,12 @@ NOTES = (
         "about it: replace the pattern by a validation rule",
     ),
     Note(
+        "Pods resolve the hosts of Ingresses",
+        _has_cluster,
+        "such a name now leads to the cluster's own Ingress or Gateway: give a pod that needs the public host "
+        "hostAliases or dnsPolicy: Default",
+    ),
+    Note(
         "ReadWriteOncePod is enforced",
         _has_cluster,
         "a second pod with such a claim stays Pending: give its Deployment the strategy Recreate",
