@@ -11,6 +11,7 @@ from pathlib import Path
 from control.api import meta
 from control.api.storage.claims import SELECTED_NODE
 from control.client import Client, errors
+from control.insight.progress import WAITING
 from ctl.client.context import Context
 from ctl.dev import ports
 from ctl.dev.application import Application
@@ -28,8 +29,6 @@ from protos.k8s.apps_v1_pb2 import Deployment
 from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
-WAITING = "knarr.dev/waiting"
-"""Annotation of a paused workload, or of a Service whose workload is not applied yet: the reason, for ``ctl why``."""
 WAITING_FOR_BUILD = "waiting for a build"
 MOUNTED_FILES = "knarr.dev/mounted-files"
 """Annotation of pods: the inodes of their mounted files. An editor replaces a file, and a mount keeps the old one."""

@@ -40,7 +40,8 @@ class Screen:
         with self._lock:
             up = f"\x1b[{self._drawn - 1}A" if self._drawn > 1 else ""
             erase = f"\r{up}{ERASE_BELOW}" if self._drawn else ""
-            shown = self._status[-self.space().lines :]
+            columns, rows = self.space()
+            shown = [line if len(line) <= columns else f"{line[: columns - 3]}..." for line in self._status[-rows:]]
             status = "\n".join(map(cell, shown))
             status = status if os.environ.get("NO_COLOR") else f"{DIM}{status}{RESET}"
             self._drawn = len(shown)

@@ -17,12 +17,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from control.client import Client, errors
+from control.insight.progress import WAITING
 from ctl.client.context import Context
 from ctl.client.objects.charts import Release, hook_events
 from ctl.client.objects.discovery import KindDiscovery
 from ctl.dev.application import Application, assign_namespaces, load_application
 from ctl.dev.choice import Selection
-from ctl.dev.compose import WAITING, WAITING_FOR_BUILD, ComposeDeployment
+from ctl.dev.compose import WAITING_FOR_BUILD, ComposeDeployment
 from ctl.dev.helm.releases import Progress, Releases
 from ctl.dev.objects import WEBHOOK_KINDS, Objects
 from ctl.dev.origin import image_owner

@@ -6,11 +6,11 @@ Ports are looked up in the kernel's tables, because a debugger would take a test
 
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from control.insight.docker import Container as Inspected
+from control.insight.docker_subject import Container as Inspected
 from ctl.client.context import Context
 from ctl.client.docker import why
 from ctl.client.docker.engine import Client
@@ -64,6 +64,7 @@ class _Service:
     state: State = "starting"
     announced: State = "starting"
     problem: str = ""
+    is_waiting: bool = False
     problems: set[str] = field(default_factory=set)
 
 
@@ -83,12 +84,20 @@ class Reporter:
         """Report why a service is not ready."""
         service = self._services.setdefault(name, _Service())
         service.state, service.announced, service.problem = "failed", "failed", problem
-        if (identity := re.sub(r"\d+\w*", "", problem)) not in service.problems:  # without counts and times
+        service.is_waiting = False
+        if (
+            identity := re.sub(r"\d+\w*( restarts?)?", "", problem)
+        ) not in service.problems:  # without counts and times
             service.problems.add(identity)
             report_progress(f"service {name} is not ready: {problem}{advice}")
 
-    def check(self, name: str, containers: Sequence[Container], replicas: int, is_outdated: bool) -> None:
-        """Update the state of a service. If it ``is_outdated``, it is not called ready."""
+    def check(
+        self, name: str, containers: Sequence[Container], replicas: int, is_outdated: bool, absent: Collection[str]
+    ) -> None:
+        """Update the state of a service. If it ``is_outdated``, it is not called ready.
+
+        ``absent`` are services that it had to start without. A failure that names one of them counts as a wait.
+        """
         service = self._services.setdefault(name, _Service())
         summary = [(container.id, container.summary["State"]) for container in containers]
         if service.state != "starting" and summary == service.summary and time.monotonic() < service.next_check:
@@ -101,7 +110,7 @@ class Reporter:
             if replicas and not containers:
                 self.fail(name, "Its container was removed. Restart the service, or 'ctl dev'.")
             elif state == "failed":
-                self._explain(name, service.containers[states.index("failed")])
+                self._explain(name, service.containers[states.index("failed")], absent)
             elif state != "starting":
                 service.state, service.problem, service.problems = state, "", set()
                 if service.announced != state and containers and not is_outdated:
@@ -120,6 +129,10 @@ class Reporter:
             return all(item.state["Status"] == "exited" and not item.state["ExitCode"] for item in service.containers)
         return condition != HEALTHY or all(c.is_running and _health(c) == "healthy" for c in service.containers)
 
+    def has_failed(self, name: str) -> bool:
+        """Whether a service has failed, also for lack of another one."""
+        return self._services.get(name, _Service()).state == "failed"
+
     def lacks_health_check(self, name: str) -> bool:
         """Whether a service runs, but can never become healthy."""
         return any(item.is_running and not _health(item) for item in self._services.get(name, _Service()).containers)
@@ -127,12 +140,15 @@ class Reporter:
     def status(self, name: str) -> ServiceStatus:
         """The state of a service at its last check."""
         service = self._services.get(name, _Service())
-        return ServiceStatus(name, service.state, [name], service.problem, self._urls.get(name, ()))
+        state = "starting" if service.is_waiting and service.state == "failed" else service.state
+        return ServiceStatus(name, state, [name], service.problem, self._urls.get(name, ()))
 
-    def _explain(self, name: str, container: Inspected) -> None:
-        summary = why.explain(self._client, container.details["Id"]).summary
-        if state_of(why.inspect(self._client, container.details["Id"])) == "failed":  # else the text is of a new run
-            self.fail(name, summary, f"\n  For details, run: ctl why container/{container.name}")
+    def _explain(self, name: str, container: Inspected, absent: Collection[str]) -> None:
+        response, service = why.explain(self._client, container.details["Id"]), self._services[name]
+        if needed := {*absent} & {*re.findall(r"[\w.-]*\w", " ".join(response.log_lines))}:
+            service.state, service.is_waiting, service.problem = "failed", True, f"waiting for {min(needed)} to start"
+        elif state_of(why.inspect(self._client, container.details["Id"])) == "failed":  # else the text is of a new run
+            self.fail(name, response.summary, f"\n  For details, run: ctl why container/{container.name}")
 
     def _announce_urls(self, name: str, service: _Service) -> None:
         urls = []

@@ -8,7 +8,7 @@ or a container that is slow to stop. Each service takes these steps by itself, w
 | ``_unpulled`` | nothing | pulls its image |
 | ``_pending`` | the conditions of its ``depends_on`` | replaces its outdated containers, and starts them |
 
-After a failure it is in ``_failed`` until the next deployment. Its old containers run until they are replaced.
+After a failure it is in ``_failed`` until its next deployment. Its old containers run until they are replaced.
 """
 
 import threading
@@ -90,8 +90,8 @@ class Engine(Containers):
         self._held: Collection[str] = ()
         self._late: set[str] = set()
         """The services that had to wait for their first image, until they have started."""
-        self._early: set[str] = set()
-        """Those that were started meanwhile."""
+        self._early: dict[str, set[str]] = {}
+        """For each service, those that were late when it started."""
         self._inputs: dict[str, object] = {}
         """What each service was last deployed from."""
         self._steps: dict[str, _Step] = {}
@@ -122,7 +122,7 @@ class Engine(Containers):
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
         """See ``Target``. It only records what ``poll`` has to do."""
         project = self.project
-        due = {*(project.services if rebuilt is None else rebuilt), *self._failed} & project.services.keys() - {*held}
+        due = {*(project.services if rebuilt is None else rebuilt)} - {*held}
         if rebuilt is None:
             self._finish_steps()
             self._find_stale()
@@ -157,7 +157,7 @@ class Engine(Containers):
         idle = (self._deployed & services.keys()) - {*self._pending, *self._steps, *self._failed}
         for name in sorted(idle):
             containers = [container for container in self._listed if container.service == name]
-            self._reporter.check(name, containers, replicas_of(services[name]), name in delays)
+            self._reporter.check(name, containers, replicas_of(services[name]), name in delays, self._early[name])
         if self.is_deployed and self._applied is self.project:  # otherwise the new settings wait for their builds
             self._restart_where_needed(idle - {*self._held})
             for name in sorted(self._pending.keys() - {*self._steps, *self._held}):
@@ -172,7 +172,7 @@ class Engine(Containers):
 
     def retry(self, names: Collection[str]) -> None:
         """Start those of these services again that have failed."""
-        self._schedule([name for name in names if self._reporter.status(name).state == "failed"])
+        self._schedule([name for name in names if self._reporter.has_failed(name)])
 
     def statuses(self) -> list[ServiceStatus]:
         """The state of each service."""
@@ -209,12 +209,13 @@ class Engine(Containers):
                 report_progress(f"Restarting {name}: a mounted file was replaced")
                 self._schedule([name], restarts=True)
         self._late = self._late & self.project.services.keys() - self._deployed
-        for name in () if self._late else self._early & {*idle}:
-            if (state := self._reporter.status(name).state) != "starting":
-                self._early.discard(name)
-            if state == "failed":
-                report_progress(f"Restarting {name}: it had started before the images of other services were ready")
+        for name in self._early.keys() & {*idle}:
+            arrived = self._early[name] - self._late
+            if arrived and self._reporter.has_failed(name):
+                report_progress(f"Restarting {name}, which had started before {', '.join(sorted(arrived))}")
                 self._schedule([name])
+            elif self._reporter.status(name).is_settled:
+                self._early[name] -= arrived
 
     def _has_changed(self, name: str) -> bool:
         """Whether a deployment has to visit a service, which would run a completed migration again."""
@@ -249,7 +250,7 @@ class Engine(Containers):
             return
         del self._pending[name]
         self._inodes[name] = _mounted_inodes(project.services[name])
-        self._early.update([name] if self._late - {name} else ())
+        self._early[name] = self._late - {name}
         steps, files = LabeledUp(self._resources, project, self._loop.pinned), Overlay(dict(overlay.entries))
         self._steps[name] = _Step(partial(self._start, name, steps, files, name in self._restarts), self._loop.wake)
         self._restarts.discard(name)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from control.insight.docker import Container
+from control.insight.docker_subject import Container
 from ctl.dev.engine.report import state_of
 from ctl.dev.placement import Presence, choose_placement
 from ctl.lib.errors import CtlError

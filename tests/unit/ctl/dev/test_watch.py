@@ -5,6 +5,7 @@ import os
 import queue
 import shutil
 import tarfile
+import threading
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from support.waiting import until
 
 from ctl.lib.errors import CtlError
 from ctl.projects.compose.loader import Options, load
-from ctl.projects.watch import loop
+from ctl.projects.watch import builder, loop
 from ctl.projects.watch.files import EVERYTHING, Index, Watcher
 from ctl.projects.watch.overlay import Overlay, archive, copied, removal_commands
 from ctl.projects.watch.rules import Rule, reload_rules, rules_of
@@ -147,32 +148,45 @@ class Recorder:
         self.directory, self.edits, self.calls = directory, list(edits), []
 
     def run(self, monkeypatch):
-        monkeypatch.setattr(loop, "build", self.build)
+        monkeypatch.setattr(builder, "build", self.build)
         monkeypatch.setattr(loop, "Images", lambda context: self)
         monkeypatch.setattr(Watcher, "_watch_directories", lambda *_: None)
-        monkeypatch.setattr(loop.Loop, "_wait", lambda _: {EVERYTHING})
+        monkeypatch.setattr(loop.Loop, "_wait", self.wait)
+        monkeypatch.setattr(loop, "GATHER_S", 600)
+        self.loop = loop.Loop(None, prunes=False)
         with pytest.raises(KeyboardInterrupt):
-            loop.Loop(None, prunes=False).run(self)
+            self.loop.run(self)
         return self.calls
+
+    def wait(self):
+        for thread in threading.enumerate():
+            if thread.name.startswith("build "):
+                thread.join()
+        return {EVERYTHING}
 
     def record_build(self, name):
         pass
 
     def build(self, context, project, names):
         self.calls.append("build")
+        if "edit" in (self.directory / "src/a").read_text():  # a file is saved during the build
+            write(self.directory, {"src/a": "later"})
         if "bad" in (self.directory / "src/a").read_text():
             raise CtlError("the build failed")
 
     def load(self, sources):
         return load(Options(project_name="p"), self.directory, {}, print, (), sources)
 
-    def deploy(self, overlays, rebuilt):
-        self.calls.append(f"deploy {sorted(overlays['web'].entries)}")
+    def deploy(self, overlays, rebuilt, held):
+        if "web" not in held:
+            self.calls.append(f"deploy {sorted(overlays['web'].entries)}")
 
     def sync(self, name, overlays, restart, hooks):
         self.calls.append(f"sync {sorted(overlays[name].entries)}")
 
     def poll(self, overlays):
+        if self.loop.builder.in_progress:
+            return
         if not self.edits:
             raise KeyboardInterrupt
         write(self.directory, self.edits.pop(0))
@@ -187,8 +201,9 @@ class Recorder:
         ("ok", [{"compose.yaml": "["}, {"compose.yaml": SYNC}], ["build", "deploy []", "build", "deploy []"]),
         ("ok", [{".env": "A=1"}, {"unwatched": ""}], ["build", "deploy []", "build", "deploy []"]),
         ("ok", [{".dockerignore": "src/b"}, {"src/b": ""}], ["build", "deploy []", "build", "deploy []"]),
+        ("edit", [], ["build", "deploy []", "sync ['/app/a']"]),
     ],
-    ids=["sync", "rebuild-wins", "failed-build", "invalid-file", "env-file", "dockerignore"],
+    ids=["sync", "rebuild-wins", "failed-build", "invalid-file", "env-file", "dockerignore", "during-build"],
 )
 def test_the_loop(tmp_path, monkeypatch, first, edits, expected):
     write(tmp_path, {"compose.yaml": SYNC, "Dockerfile": "", "src/a": first})
