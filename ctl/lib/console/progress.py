@@ -66,16 +66,11 @@ def _state(progress: Progress | SimpleNamespace) -> str:
     word = _STATUS_LABELS.get(progress.status, progress.status)
     if progress.status not in ("downloading", "pushing") or not progress.total_bytes:
         return word
-    return f"{word} {format_bar(progress.current_bytes, progress.total_bytes)}"
-
-
-def format_bar(current_bytes: int, total_bytes: int) -> str:
-    """A progress bar, followed by both sizes."""
     from ctl.lib.printing.formatting import human_size  # here, because it imports all of ctl cri
 
-    done = min(current_bytes / total_bytes, 1)
+    done = min(progress.current_bytes / progress.total_bytes, 1)
     bar = ("=" * int(done * _BAR_CHARACTERS) + ">").ljust(_BAR_CHARACTERS + 1)[: _BAR_CHARACTERS + 1]
-    return f"[{bar}] {human_size(current_bytes)}/{human_size(total_bytes)}"
+    return f"{word} [{bar}] {human_size(progress.current_bytes)}/{human_size(progress.total_bytes)}"
 
 
 def build_display(out: TextIO, style: str = "auto", quiet: bool = False, explain: bool = False) -> Steps | LiveSteps:

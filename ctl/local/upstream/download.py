@@ -23,7 +23,6 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError, URLError
 
-from ctl.lib.console.progress import format_bar
 from ctl.lib.console.spinner import ERASE
 from ctl.lib.directories import user_cache
 from ctl.lib.errors import CtlError
@@ -155,8 +154,8 @@ def _download_program(url: str, path: Path, checksum: str) -> None:
                 file.write(chunk)
                 digest.update(chunk)
                 if is_terminal:
-                    bar = format_bar(file.tell(), total or file.tell())
-                    print(ERASE + label + bar, end="", file=sys.stderr, flush=True)
+                    share = f" ({file.tell() / total:.0%})" if total else ""
+                    print(f"{ERASE}{label}{file.tell() / 1e6:.0f} MB{share}", end="", file=sys.stderr, flush=True)
         finally:
             print(ERASE if is_terminal else "", end="", file=sys.stderr)
         if digest.hexdigest() != checksum:

@@ -283,3 +283,12 @@ async def test_the_address_is_released_before_dns_pods_take_over() -> None:
     keeping.cancel()
     await until_async(lambda: log == ["up", "down", "up", "down"])
     await handover.give(False)  # no task holds the address any more
+
+
+def test_only_the_addresses_of_a_routes_host_are_replaced() -> None:
+    find = Resolver(ZONE, CLUSTER, None).find
+    assert [str(record.rdata) for record in find("login.test", QTYPE.A).records] == ["10.96.0.80"]
+    assert find("login.test", QTYPE.AAAA).records == ()
+    assert find("login.test", QTYPE.TXT) is find("other.test", QTYPE.A) is find("localhost", QTYPE.A) is None
+    assert [str(record.rdata) for record in find(f"web.default.svc.{ZONE}", QTYPE.A).records] == ["10.96.0.7"]
+    assert addresses_of_name("login.test", ZONE, CLUSTER) == ["login.test"]  # as the backend of that route

@@ -13,6 +13,7 @@ from control.kubelet.node.nodestatus import RUNTIME_GRACE_S, Identity, NodeRepor
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.coordination_v1_pb2 import Lease
+from protos.knarr.cluster_pb2 import VersionResponse
 
 
 class FakeRuntime:
@@ -71,6 +72,8 @@ async def test_a_node_is_not_ready_if_its_runtime_never_responded(reporter: Node
 class OneNode:
     """An apiserver that has one node."""
 
+    is_http = False
+
     def __init__(self) -> None:
         self.node = core.Node()
 
@@ -92,8 +95,35 @@ async def test_a_node_marked_unknown_reports_ready_at_its_next_heartbeat(tmp_pat
     await reporter._report()
     assert meta.condition_is(api.node.status.conditions, "Ready")
     meta.set_condition(api.node.status.conditions, "Ready", "Unknown", "NodeStatusUnknown")
+    api.node.metadata.resourceVersion += "1"
     await reporter._report()
     assert meta.condition_is(api.node.status.conditions, "Ready")
+
+
+class OlderServer(OneNode):
+    """It drops a field of the status, as Kubernetes does before 1.35."""
+
+    is_http, release, writes = True, "v1.33.5+k3s1", 0
+
+    async def version(self) -> VersionResponse:
+        return VersionResponse(version=self.release)
+
+    async def update_status(self, node: core.Node) -> core.Node:
+        self.node, self.writes = meta.copy_of(node), self.writes + 1
+        self.node.status.ClearField("declaredFeatures")
+        self.node.metadata.resourceVersion = str(self.writes)
+        return meta.copy_of(self.node)
+
+
+async def test_a_node_follows_the_version_of_its_server_and_repeats_no_status(tmp_path: Path) -> None:
+    api: Any = OlderServer()
+    reporter: Any = NodeReporter(api, FakeRuntime(), Identity("n", "192.0.2.1"), read_machine(tmp_path))
+    for release, expected in (("v1.33.5+k3s1", "v1.33.5"), ("v1.34.0", "v1.34.0"), ("v1.99.1", "v1.36.0")):
+        api.release = release
+        await reporter._report()
+        writes = api.writes
+        await reporter._report()
+        assert (api.node.status.nodeInfo.kubeletVersion, api.writes) == (f"{expected}-knarr", writes)
 
 
 async def test_the_runtime_receives_the_pod_cidr_of_the_node(tmp_path: Path) -> None:

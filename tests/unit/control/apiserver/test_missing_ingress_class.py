@@ -1,0 +1,29 @@
+"""The warning about an Ingress whose class does not exist."""
+
+import pytest
+from support.waiting import until_async
+
+from control.api.networking.ingress import CONTROLLER, LEGACY_CLASS, is_served
+from control.client import Client
+from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
+
+
+@pytest.mark.parametrize("by_annotation", [False, True])
+async def test_the_warning_lasts_until_the_class_exists(client: Client, monkeypatch, by_annotation: bool) -> None:
+    backend = {"service": {"name": "web", "port": {"number": 80}}}
+    ingress = Ingress(metadata={"name": "web", "namespace": "default"}, spec={"defaultBackend": backend})
+    if by_annotation:
+        ingress.metadata.annotations[LEGACY_CLASS] = "traefik"
+    else:
+        ingress.spec.ingressClassName = "traefik"
+
+    async def is_quiet() -> bool:
+        warnings: list[str] = []
+        monkeypatch.setattr(client, "_warn", warnings.append)
+        await client.create(ingress, dry_run=True)
+        return not any(text.endswith("run: ctl create ingressclass traefik") for text in warnings)
+
+    assert not await is_quiet()
+    created = await client.create(IngressClass(metadata={"name": "traefik"}, spec={"controller": CONTROLLER}))
+    await until_async(is_quiet, "the warning to stop")
+    assert is_served(ingress, {"traefik": created})

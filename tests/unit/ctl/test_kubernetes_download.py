@@ -1,0 +1,186 @@
+"""The value of ``--kubernetes``: a directory that is checked, or a version that is downloaded from a local mirror."""
+
+import hashlib
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+from support.reservations import free_port
+
+from ctl.lib.errors import CtlError
+from ctl.local.upstream.binaries import PROGRAMS
+from ctl.local.upstream.download import MIRROR_VARIABLE, resolve_binaries
+from ctl.testkit.snapshots.metadata import Snapshot, write_metadata
+from knarr import TemporaryCluster
+from knarr.linux.architecture import architecture
+
+RELEASE = f"/release/v1.33.2/bin/linux/{architecture()}"
+SCHEDULER = f"{RELEASE}/kube-scheduler"
+
+
+def program(version: str) -> bytes:
+    return f"#!/bin/sh\necho Kubernetes {version}\n".encode()
+
+
+class Mirror(ThreadingHTTPServer):
+    """A release site with Kubernetes 1.33.2. It also acts as a proxy for itself."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.address, self.requests, self.truncated = f"127.0.0.1:{self.server_port}", [], ""
+        self.files = {"/release/stable-1.33.txt": b"\xef\xbb\xbfv1.33.2\r\n"}
+        self.publish("v1.33.2", program("v1.33.2"))
+
+    def publish(self, tag: str, content: bytes) -> None:
+        for path in (f"{RELEASE.replace('v1.33.2', tag)}/{name}" for name in PROGRAMS):
+            self.files |= {path: content, f"{path}.sha256": hashlib.sha256(content).hexdigest().encode()}
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.server.requests.append(self.path)
+        if (content := self.server.files.get(urlsplit(self.path).path)) is None:
+            return self.send_error(404)
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(content)))
+        self.end_headers()
+        self.wfile.write(content[:5] if self.path == self.server.truncated else content)
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture(autouse=True)
+def mirror(tmp_path, monkeypatch) -> Iterator[Mirror]:
+    with Mirror() as server:
+        monkeypatch.setenv(MIRROR_VARIABLE, f"http://{server.address}/")
+        monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def directory(tmp_path) -> Path:
+    (path := tmp_path / "bin").mkdir()
+    for name in PROGRAMS:
+        (path / name).touch(0o755)
+        (path / name).write_bytes(program("v1.32.1+k3s1"))
+    return path
+
+
+def test_a_relative_directory_becomes_absolute(directory, monkeypatch) -> None:
+    monkeypatch.chdir(directory.parent)
+    assert resolve_binaries("bin/") == (directory, (1, 32, 1))
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        (program("v1.33.0"), "mixed versions .*kube-apiserver 1.32.1.*kube-scheduler 1.33.0"),
+        (b"\x7fELF\2\2".ljust(18, b"\0") + b"\0\x16", "built for linux/s390x"),
+        (b"\xcf\xfa\xed\xfe", "built for macOS"),
+        (b"<html>", "cannot run .*kube-scheduler"),
+        (b"#!/bin/sh\necho no such flag >&2; exit 2", "exit code 2, output 'no such flag'"),
+    ],
+)
+def test_a_wrong_program_is_named(directory, content, cause) -> None:
+    (directory / "kube-scheduler").write_bytes(content)
+    with pytest.raises(CtlError, match=cause):
+        resolve_binaries(str(directory))
+
+
+def test_a_missing_or_unusable_program_has_a_remedy(directory) -> None:
+    with pytest.raises(CtlError, match=f"did you mean {directory}"):
+        resolve_binaries(str(directory.parent))
+    (directory / "kube-scheduler").chmod(0o644)
+    with pytest.raises(CtlError, match=r"chmod \+x"):
+        resolve_binaries(str(directory))
+    (directory / "kube-scheduler").unlink()
+    with pytest.raises(CtlError, match="has no kube-scheduler:"):
+        resolve_binaries(str(directory))
+
+
+@pytest.mark.parametrize("value", ["1.30", "v1.37.0", "2.33", "latest", "1.33.x", "1", ""])
+def test_a_bad_value_causes_no_request(mirror, value) -> None:
+    with pytest.raises(CtlError, match=r"from 1\.31 to 1\.36|takes a version such as"):
+        resolve_binaries(value)
+    assert not mirror.requests
+
+
+def test_a_version_is_downloaded_once_with_progress(mirror, capsys, monkeypatch) -> None:
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    with ThreadPoolExecutor() as pool:
+        (binaries,) = set(pool.map(resolve_binaries, ["1.33", "v1.33", "1.33.2"]))
+    assert binaries.version == (1, 33, 2) and mirror.requests.count(SCHEDULER) == 1
+    output = capsys.readouterr()
+    assert output.err.count("100%") == output.err.count("checksum verified") == 3 and not output.out
+    mirror.requests.clear()
+    assert resolve_binaries("1.33") == binaries and not mirror.requests
+
+
+def test_a_minor_version_is_its_newest_cached_patch(mirror) -> None:
+    mirror.publish("v1.33.10", program("v1.33.10"))
+    assert [resolve_binaries(value).version.patch for value in ("1.33.10", "1.33.2", "1.33")] == [10, 2, 10]
+
+
+@pytest.mark.parametrize(
+    ("path", "content", "cause"),
+    [
+        (SCHEDULER, program("v1.33.2") + b"\n", "SHA-256 checksum is"),
+        (SCHEDULER, None, "404"),
+        (f"{SCHEDULER}.sha256", b"<html>Sign in</html>", "not a SHA-256 checksum"),
+        ("/release/stable-1.33.txt", b"../v1.33.2", "not a version"),
+    ],
+)
+def test_a_failed_download_is_not_cached(mirror, tmp_path, path, content, cause) -> None:
+    intact, mirror.files[path] = mirror.files[path], content
+    with pytest.raises(CtlError, match=cause):
+        resolve_binaries("1.33")
+    assert not [*tmp_path.rglob("v1.33.2"), *tmp_path.rglob("kube-scheduler*")]
+    mirror.files[path] = intact
+    assert resolve_binaries("1.33").version == (1, 33, 2)
+
+
+def test_an_interrupted_download_keeps_the_finished_programs(mirror) -> None:
+    mirror.truncated = SCHEDULER
+    with pytest.raises(CtlError, match="bytes missing"):
+        resolve_binaries("1.33")
+    mirror.truncated = ""
+    resolve_binaries("1.33")
+    assert mirror.requests.count(f"{RELEASE}/kube-apiserver") == 1
+
+
+def test_another_version_than_the_requested_one_is_refused(mirror) -> None:
+    mirror.publish("v1.33.2", program("v1.34.0"))
+    with pytest.raises(CtlError, match=r"have version 1\.34\.0"):
+        resolve_binaries("1.33")
+
+
+def test_the_proxy_is_used(mirror, monkeypatch) -> None:
+    monkeypatch.setenv(MIRROR_VARIABLE, "http://mirror.invalid")
+    monkeypatch.setenv("http_proxy", mirror.address)
+    resolve_binaries("1.33")
+    assert f"http://mirror.invalid{SCHEDULER}" in mirror.requests
+
+
+def test_offline_the_error_explains_the_directory_form_and_has_no_password(monkeypatch) -> None:
+    monkeypatch.setenv(MIRROR_VARIABLE, f"http://ann:sesame@127.0.0.1:{free_port()}")
+    with pytest.raises(CtlError, match=r"refused\n.*--kubernetes DIRECTORY") as caught:
+        resolve_binaries("1.33")
+    assert "sesame" not in str(caught.value)
+
+
+def test_a_copy_of_a_snapshot_runs_the_version_of_the_original(directory, tmp_path) -> None:
+    write_metadata(tmp_path, Snapshot(False, 1, kubernetes_dir=str(tmp_path / "gone"), kubernetes_version="1.33.2"))
+    assert TemporaryCluster(snapshot=tmp_path).kubernetes_version == "1.33.2"
+    with pytest.raises(CtlError, match=r"is of Kubernetes 1\.33\.2"):
+        TemporaryCluster(snapshot=tmp_path, kubernetes=directory)
+    write_metadata(tmp_path, Snapshot(False, 1))
+    with pytest.raises(CtlError, match="is of knarr's control plane"):
+        TemporaryCluster(snapshot=tmp_path, kubernetes=directory)
