@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
+from control.api.codec import DecodeError, from_json
 from ctl.client.helm.program import HelmError, run_helm
 from ctl.client.objects.charts import (
     CHART_FILE,
@@ -18,7 +19,7 @@ from ctl.client.objects.charts import (
     with_name,
 )
 from ctl.client.objects.manifests import Rendered, read_manifests
-from ctl.dev.workloads import CHART, add_metadata
+from ctl.dev.workloads import CHART, add_metadata, key_of
 from ctl.lib.errors import fail
 from ctl.projects.build.context import find_dockerfile
 from ctl.projects.compose.progress import report_progress
@@ -44,10 +45,21 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> tuple[list
         if definitions:
             text = Rendered(f"the CRDs of {release.chart}", "\n".join(map(json.dumps, definitions)))
             documents += [manifest.known_fields() for manifest in read_manifests([text], validation="warn")]
+        require_types(objects, release)
+        objects = in_namespace(objects, release.namespace)  # helm reports unknown kinds
         for document in objects:
             add_metadata(document, "annotations", CHART, str(number))
-        documents += in_namespace(objects, release.namespace)  # helm reports unknown kinds
+        documents += objects
     return documents, named
+
+
+def require_types(documents: Sequence[Data], release: Release) -> None:
+    """Raise CtlError if a field of an object of a known kind has the wrong type."""
+    for document in in_namespace(documents, release.namespace):
+        try:
+            from_json(document, unknown=[])
+        except DecodeError as err:
+            fail(f"error validating {key_of(document)} of the chart {release.chart}: {err}")
 
 
 def _preview_with_dependencies(release: Release) -> Preview:

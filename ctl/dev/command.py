@@ -161,7 +161,7 @@ def _take_down(
     WebStatus(client, objects.project, origin.namespace).delete()  # of a command that was killed
     engine = find_engine(context, origin)
     was_on_engine = engine and place != PODS and engine.remove_all(find_project(Selection()), with_claims)
-    uninstall_releases = partial(uninstall, kubeconfig=context.layout.kubeconfig)
+    uninstall_releases = partial(uninstall, client, context.layout.kubeconfig)
     was_on_pods = place != ENGINE and run_blocking(objects.delete_all(with_claims, uninstall_releases))
     if not was_on_engine and not was_on_pods:
         report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")

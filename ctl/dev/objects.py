@@ -17,7 +17,7 @@ helm applies the objects of charts (``helm/releases.py``). ``make_way`` lets the
 import re
 import time
 from base64 import b64encode
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -244,7 +244,9 @@ class Objects:
             return err.message.removeprefix("Internal error occurred: ")
         return ""
 
-    async def delete_all(self, with_claims: bool, uninstall: Callable[[list[Any]], object] | None = None) -> bool:
+    async def delete_all(
+        self, with_claims: bool, uninstall: Callable[[list[Any]], Awaitable[None]] | None = None
+    ) -> bool:
         """Delete the objects that have the project's label, and return whether there were any.
 
         ``uninstall`` gets them first, to remove the Helm releases among them.
@@ -257,7 +259,7 @@ class Objects:
         # Controllers copy the label to the objects that they create, and delete these themselves.
         found = [obj for obj in found if not obj.metadata.ownerReferences]
         if uninstall and any(map(is_revision, found)):
-            uninstall(found)
+            await uninstall(found)
             left = [obj for obj in await self.own_objects() if not obj.metadata.ownerReferences]  # such as its hooks
             found = [*{key_of_object(obj): obj for obj in (*found, *left)}.values()]
         for obj in found:

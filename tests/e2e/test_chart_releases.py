@@ -76,8 +76,8 @@ class Chart(Project):
     def contents(self):
         return {key: item for key, item in run_blocking(self.state()).items() if not key[1].startswith("sh.helm.")}
 
-    def take_down(self):
-        run_blocking(self.objects.delete_all(True, partial(uninstall, kubeconfig=self.kit.kubeconfig)))
+    def take_down(self, with_claims=True):
+        run_blocking(self.objects.delete_all(with_claims, partial(uninstall, self.client, self.kit.kubeconfig)))
 
 
 @pytest.fixture
@@ -116,6 +116,23 @@ def test_an_object_outlives_a_new_release_name_and_a_move_to_a_manifest(chart):
     assert run_helm(["list", "--short"], chart.kit.kubeconfig) == "renamed\n"
     chart.kit.apply(foreign := manifest("ConfigMap", "foreign"))
     assert "cannot be imported into the current release" in chart.install([foreign], "renamed")
+
+
+@mainly_with(3)
+def test_data_outlives_a_repeated_installation_and_an_upgrade_by_hand(chart):
+    secret = manifest("Secret", "login", stringData={"password": "{{ randAlpha 9 }}", "user": "a"})
+    secret["metadata"]["annotations"] = {"helm.sh/hook": "pre-install"}
+    claim = manifest("PersistentVolumeClaim", "rows", spec=STORAGE)
+    with pytest.raises(CtlError, match=r"pod/bad of the chart .*spec.containers"):
+        chart.install([manifest("Pod", "bad", spec={"containers": "main"})])
+    assert chart.install([secret, claim, workload("Deployment", "bad", replicas=-1)])
+    first = chart.kit.get("secret/login")["data"]
+    secret["stringData"]["user"] = "b"
+    assert not chart.install([secret, claim])
+    assert chart.kit.get("secret/login")["data"] == first | {"user": "Yg=="}
+    run_helm(["upgrade", "shop", str(chart.directory)], chart.kit.kubeconfig)
+    chart.take_down(with_claims=False)
+    assert "deletionTimestamp" not in chart.kit.get("pvc/rows")["metadata"]
 
 
 @pytest.mark.long

@@ -7,26 +7,28 @@ revision of one, so that the chart is then upgraded, and its install hooks do no
 
 import json
 import tempfile
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Any
 
+from control.api.codec import to_yaml
 from control.api.meta import condition_is
 from control.client import Client
 from control.commands.apply import LAST_APPLIED
 from ctl.client.helm.history import History, is_revision, record_of, release_of, status_of
-from ctl.client.helm.program import HelmError, run_helm
+from ctl.client.helm.program import run_helm
 from ctl.client.objects.charts import DELETE_POLICY, HOOK, INSTALL_EVENTS, Release, hook_events
 from ctl.dev.helm.rendered import deploy_arguments, objects_of, render, write_chart
 from ctl.dev.objects import CLAIM, RESOURCE_POLICY, SHARED_KINDS, Objects, is_kept, key_of_object
 from ctl.dev.workloads import CHART, PROJECT, Key, add_metadata, key_of
-from ctl.lib.errors import fail
+from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose.progress import report_progress, warn
 from ctl.projects.compose.schema import Data
 from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.core_v1_pb2 import Pod
+from protos.k8s.core_v1_pb2 import Pod, Secret
 
 DELETE_HOOK_TIMEOUT = "60s"
+KINDS_WITH_DATA = (CLAIM, *SHARED_KINDS)
 
 Names = Collection[tuple[str, str]]
 """The namespaces and names of the application's releases."""
@@ -115,16 +117,26 @@ async def prune(client: Client, objects: Objects, names: Names, defined: Collect
             await objects.delete_if_owned(obj, with_claims=False)
 
 
-def uninstall(found: Sequence[Any], kubeconfig: Path) -> None:
+async def disown(history: History, revision: Secret, is_spared: Callable[[Key], bool]) -> None:
+    """Remove objects from a revision, so that the upgrade or the uninstall that follows does not delete them."""
+    record = record_of(revision)
+    documents = objects_of(record | {"hooks": ()})
+    if (rest := [item for item in documents if not is_spared(key_of(item))]) != documents:
+        await history.rewrite(revision, record | {"manifest": "".join(f"---\n{to_yaml(item)}" for item in rest)})
+
+
+async def uninstall(client: Client, kubeconfig: Path, found: Sequence[Any]) -> None:
     """Uninstall the releases among a project's objects. The caller deletes what is left, also after a failure."""
     revisions = sorted(filter(is_revision, found), key=lambda obj: -obj.metadata.creationTimestamp.seconds)
-    installed = {release_of(obj) for obj in revisions if status_of(obj) == "deployed"}
     for namespace, name in dict.fromkeys(map(release_of, revisions)):
-        flags = [f"--timeout={DELETE_HOOK_TIMEOUT}"] if (namespace, name) in installed else ["--no-hooks"]
+        history = await History.read(client, namespace, name)
+        flags = [f"--timeout={DELETE_HOOK_TIMEOUT}"] if history.deployed else ["--no-hooks"]
         try:
+            for last in history.revisions[-1:]:  # it lacks our resource policies if the user has run 'helm upgrade'
+                await disown(history, last, lambda key: key.kind in KINDS_WITH_DATA)
             run_helm(["uninstall", f"--namespace={namespace}", *flags, "--", name], kubeconfig)
             report_progress(f"Helm release {name} uninstalled")
-        except HelmError as err:
+        except CtlError as err:
             warn(f"cannot uninstall the Helm release {name}, so its objects are deleted directly: {err}")
 
 

@@ -33,7 +33,7 @@ from ctl.dev.helm.revision import Prepare, Request, Revision, prepare_revision
 from ctl.dev.objects import WEBHOOK_FAILURES, WEBHOOK_KINDS, Objects
 from ctl.dev.pods import Pods
 from ctl.dev.selection import providers
-from ctl.dev.workloads import Key, Version, Workload, chart_of, key_of
+from ctl.dev.workloads import Key, Version, Workload, chart_of, key_of, template_of
 from ctl.lib.errors import explain
 from ctl.projects.compose.progress import report_detail, report_progress
 from ctl.projects.compose.schema import Data
@@ -111,12 +111,13 @@ class Releases:
         """Have ``poll`` deploy the releases that have changed or failed. The ``held`` services wait for a build."""
         for state in self._states:
             previews = [item for item in state.request.previews if key_of(item) not in state.request.skipped]
-            services = providers(self._application, previews)
+            workloads = [*filter(template_of, previews)]
+            services = providers(self._application, workloads)
             state.unbuilt = unbuilt = services & {*held}
             if any(map(_needs_all_workloads, previews)):  # the held ones keep their previous images
                 state.is_blocked = bool(unbuilt - versions.keys())
             else:
-                state.skipped = {key_of(item) for item in previews if providers(self._application, [item]) & unbuilt}
+                state.skipped = {key_of(item) for item in workloads if providers(self._application, [item]) & unbuilt}
             inputs = {name: versions.get(name) for name in services}, state.skipped
             if inputs != state.inputs or not (state.is_deployed or self._is_running(state)):
                 state.inputs, state.is_due, state.is_deployed = inputs, True, False

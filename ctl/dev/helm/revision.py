@@ -1,17 +1,18 @@
 """Prepares the next revision of one release, and the cluster for it."""
 
 import os
-from collections.abc import Callable, Collection, Mapping, Sequence
+from base64 import b64encode
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from control.api.codec import to_yaml
 from control.client import Client
 from ctl.client.helm.history import History, Record, record_of
 from ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, Release, hook_events
+from ctl.dev.charts import require_types
 from ctl.dev.helm import ownership
 from ctl.dev.helm.rendered import objects_of, render
-from ctl.dev.objects import CLAIM, SHARED_KINDS, Objects, with_encoded_data
+from ctl.dev.objects import Objects, with_encoded_data
 from ctl.dev.workloads import CHART, Key, Workload, add_metadata, key_of, template_of
 from ctl.projects.compose.progress import warn
 from ctl.projects.compose.schema import Data
@@ -53,6 +54,7 @@ async def prepare_revision(client: Client, objects: Objects, request: Request, e
     history = await _repair_history(client, objects, request)
     is_upgrade = history.deployed is not None
     record = render(request.release, is_upgrade)
+    require_types(objects_of(record), request.release)
     if earlier and (regenerated := _regenerated_secret(earlier, record)):
         warn(
             f"{request.release.chart} generates a new {regenerated} at each upgrade. It is kept until the chart "
@@ -60,14 +62,19 @@ async def prepare_revision(client: Client, objects: Objects, request: Request, e
         )
         record = earlier
     documents = [item for item in objects_of(record) if key_of(item) not in request.skipped]
+    if not is_upgrade:
+        documents = [await _with_stored_passwords(item, objects, request.previews) for item in documents]
     workloads, hooks = _prepare_workloads(documents, request, is_upgrade)
     documents = await _apply_policies(objects, documents, history)
     deployed = _without_hooks(record_of(history.deployed)) if history.deployed else {}
     attempted = _attempted(record_of(history.failed), is_upgrade) if history.failed else {}
     await objects.make_way([item for item in documents if not hook_events(item)], deployed, attempted)
     documents += [item for key, item in (deployed | attempted).items() if key in request.skipped]
-    await _disown(history, deployed, {*request.others} - {*map(key_of, documents)})
-    if not is_upgrade:
+    if history.deployed:
+        removed = deployed.keys() - {*map(key_of, documents)}
+        spared = {key for key in removed if key in request.others or key.kind in ownership.KINDS_WITH_DATA}
+        await ownership.disown(history, history.deployed, lambda key: key in spared)
+    else:
         await history.forget()
     return Revision(record, documents, is_upgrade, workloads, hooks)
 
@@ -108,7 +115,9 @@ async def _apply_policies(objects: Objects, documents: Sequence[Data], history: 
     for document in documents:
         live = await objects.find(document)
         if live is not None and hook_events(document):
-            if document["kind"] in (CLAIM, *SHARED_KINDS) and hook_events(document) & (INSTALL_EVENTS | UPGRADE_EVENTS):
+            if document["kind"] in ownership.KINDS_WITH_DATA and hook_events(document) & (
+                INSTALL_EVENTS | UPGRADE_EVENTS
+            ):
                 continue  # helm would delete it, with its data, to create it again
             if not history.deployed:  # helm checks the owner of all other objects
                 objects.check_owner(document, live)
@@ -116,11 +125,19 @@ async def _apply_policies(objects: Objects, documents: Sequence[Data], history: 
     return result
 
 
-async def _disown(history: History, deployed: Mapping[Key, Data], moved: set[Key]) -> None:
-    """Keep the upgrade from deleting the objects that have moved to a manifest or to another release."""
-    if history.deployed and moved & deployed.keys():
-        manifest = "".join(f"---\n{to_yaml(item)}" for key, item in deployed.items() if key not in moved)
-        await history.rewrite(history.deployed, record_of(history.deployed) | {"manifest": manifest})
+async def _with_stored_passwords(document: Data, objects: Objects, previews: Sequence[Data]) -> Data:
+    """Keep what an unfinished installation has generated, because a database may already use it.
+
+    A value is generated if the preview has another. Certificates are renewed, because other objects have copies.
+    """
+    if document["kind"] != "Secret" or not objects.owns(live := await objects.find(document)):
+        return document
+    encoded = with_encoded_data(document)
+    preview = next((item for item in previews if key_of(item) == key_of(document)), document)
+    data, other = encoded.get("data") or {}, with_encoded_data(preview).get("data") or {}
+    generated = [name for name in data if data[name] != other.get(name) and name in live.data]
+    stored = {name: b64encode(live.data[name]).decode() for name in generated if b"-----BEGIN" not in live.data[name]}
+    return encoded | {"data": data | stored} if stored else document
 
 
 def _is_upgraded(document: Data) -> bool:
