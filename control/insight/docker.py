@@ -46,7 +46,6 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
         reasons=[because(sentence(reason)) for reason in reasons] + checks.reasons,
         next=[pb.Step(command=command, purpose=purpose) for command, purpose in dict(steps).items()],
         is_problem=bool(checks.issues),
-        is_progressing=_is_starting(container) and not checks.issues,
         observations=[warning.text for warning in checks.warnings],
     )
     attach_log(response, lines if items else ())
@@ -68,6 +67,8 @@ def _check_state(checks: Checklist, container: Container, others: Sequence[Conta
         is_exit = lines and not container.is_running and not container.state["Error"]
         checks.issues.append(Issue(f"{text}. Last log line: {lines[-1].strip()}" if is_exit else text, steps))
     checks.warnings += [item for item in (*found, *doubts) if item.text not in text]
+    if text and container.state["Error"] not in text:
+        checks.reasons.append(because(sentence(f"The engine reports: {container.state['Error']}")))
     checks.checked.append("settings")
     if container.facts is None and subject.mounts():
         checks.skip("mounts", "the engine does not report their content")
@@ -163,6 +164,8 @@ def _port_problem(container: Container, port: int) -> tuple[str, Step] | None:
 
 
 def _check_running(checks: Checklist, container: Container) -> None:
+    if _is_starting(container):
+        checks.pending.append(_healthy(container))
     if container.published and _is_starting(container) and not container.sockets:
         checks.skip("published ports", "it is still starting")
     elif container.published and container.sockets is None:

@@ -70,7 +70,7 @@ def _check_listener(checks: Checklist, ingress: Ingress, cluster: ClusterView) -
         listeners.check_ports(checks, shared, cluster, ports)
         if not checks.issues:
             for port in ports:
-                listeners.check_connection(checks, shared, port, cluster)
+                listeners.check_connection(checks, shared, port, cluster, is_new=progress.is_new(ingress, cluster))
 
 
 def _check_annotations(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> None:
@@ -179,6 +179,8 @@ def _check_backends(checks: Checklist, ingress: Ingress, is_owned: bool, cluster
     for index, (request, pointer, backend) in enumerate(routes):
         if not backend.name:
             checks.skip(request.label, "its backend is not a Service")
+        elif backend.name not in by_name and progress.is_new(ingress, cluster, progress.APPLY_S):
+            checks.pending.append(f"has just been created, and service {backend.name} does not exist yet")
         elif problem := _check_reference(ingress, pointer, backend, by_name):
             checks.issues.append(Issue(f"sends {request.label} to {problem[0]}", problem[1]))
         else:

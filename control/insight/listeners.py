@@ -4,6 +4,7 @@ import re
 from collections.abc import Collection, Iterator
 
 from control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE
+from control.insight import progress
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Finding, ago
@@ -22,14 +23,21 @@ def check_ports(
     ]
 
 
-def check_connection(checks: Checklist, service: core.Service, port: int, cluster: ClusterView, node: str = "") -> None:
-    """Connect to a TCP port of a Service's cluster IP, from ``node`` or else from any node."""
+def check_connection(
+    checks: Checklist, service: core.Service, port: int, cluster: ClusterView, node: str = "", is_new: bool = False
+) -> None:
+    """Connect to a TCP port of a Service's cluster IP, from ``node`` or else from any node.
+
+    ``is_new``: the proxy may not know yet of the object that needs this port.
+    """
     result = cluster.probe_listener(service, port, node)
     if result is None:
         checks.skip("listener", cluster.why_unknown("listener"))
         return
     checks.checked.append("listener")
-    if result.error:
+    if result.error and (is_new or progress.is_new(service, cluster)):
+        checks.pending.append(f"is waiting for the proxy to open port {port}")
+    elif result.error:
         source = f"node {node}" if node else "a node"
         text = f"is not reachable at {service.spec.clusterIP}:{port} from {source}: {result.error}"
         checks.issues.append(Issue(text, [("ctl status", "check that the proxy is running")]))

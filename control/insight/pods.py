@@ -40,6 +40,7 @@ from protos.knarr import insight_pb2 as pb
 
 NORMAL_WAITING_REASONS = (*progress.NORMAL_WAITING_REASONS, "CrashLoopBackOff")
 """The reasons of a waiting container that do not indicate a failure to start."""
+NODES_HIDDEN = "You may not list nodes, so the reasons for each node are omitted."
 
 
 def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
@@ -78,11 +79,11 @@ def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placeme
     condition = meta.find_condition(pod.status.conditions, "PodScheduled")
     may_fit = condition is None if placement is None else placement.decision.node is not None
     if may_fit and progress.is_new(pod, cluster):
-        return progress.report(pod, "is waiting to be scheduled")
+        return progress.report(pod, "is waiting to be scheduled", [] if placement else [NODES_HIDDEN])
     if placement is None:
         message = condition.message if condition is not None else "the scheduler has not decided yet"
         text = f"{_name(pod)} is pending: {sentence(message)}"
-        return build_response(pod, text, ["You may not list nodes, so the reasons for each node are omitted."])
+        return build_response(pod, text, [NODES_HIDDEN])
     decision = placement.decision
     if not decision.verdicts:
         steps = [("ctl status", "check that the kubelet is running; it registers the node")]

@@ -39,7 +39,7 @@ def report(
 
 def is_new(obj: ApiObject, cluster: ClusterView, limit_s: float = REACTION_S) -> bool:
     """Whether an object was created only a moment ago."""
-    return bool(0 <= cluster.now - obj.metadata.creationTimestamp.seconds < limit_s)
+    return bool(abs(cluster.now - obj.metadata.creationTimestamp.seconds) < limit_s)
 
 
 def is_stopping(obj: ApiObject, cluster: ClusterView) -> bool:
@@ -86,14 +86,19 @@ def is_warming_up(spec: core.Container, status: core.ContainerStatus, cluster: C
     for probe, most_s in ((spec.startupProbe, None), (spec.readinessProbe, START_S)):
         attempts_s = probe.periodSeconds * probe.failureThreshold
         limit_s += probe.initialDelaySeconds + min(attempts_s, most_s or attempts_s)
-    return not status.restartCount and 0 <= cluster.now - status.state.running.startedAt.seconds < limit_s
+    return not status.restartCount and abs(cluster.now - status.state.running.startedAt.seconds) < limit_s
+
+
+def has_just_started(pod: core.Pod, cluster: ClusterView) -> bool:
+    """Whether a pod became ready only a moment ago, in its first run. Without a probe, that is when it starts."""
+    ready = meta.find_condition(pod.status.conditions, "Ready")
+    has_restarted = any(status.restartCount for status in pod.status.containerStatuses)
+    return ready is not None and not has_restarted and cluster.now - ready.lastTransitionTime.seconds < REACTION_S
 
 
 def may_open_port(pod: core.Pod, cluster: ClusterView) -> bool:
-    """Whether a pod has only just started, and listens on no port yet."""
-    statuses = pod.status.containerStatuses
-    started = max((status.state.running.startedAt.seconds for status in statuses if not status.restartCount), default=0)
-    sockets = cluster.sockets(pod) if 0 <= cluster.now - started < REACTION_S else None
+    """Whether a pod has just started, and listens on no port yet."""
+    sockets = cluster.sockets(pod) if has_just_started(pod, cluster) else None
     return sockets is not None and not sockets
 
 
@@ -120,4 +125,4 @@ def _is_starting(pod: core.Pod, cluster: ClusterView) -> bool:
         return may_open_port(pod, cluster)
     statuses = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     has_failed = any(item.restartCount or item.state.waiting.reason not in NORMAL_WAITING_REASONS for item in statuses)
-    return is_new(pod, cluster, START_S) and not has_failed
+    return is_new(pod, cluster, START_S if pod.spec.nodeName else REACTION_S) and not has_failed

@@ -78,7 +78,8 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
         reachable = _check_target_port(checks, service, service_port, examined, cluster)
         if reachable is not None and port is None:
             if service.spec.clusterIP != "None" and not checks.issues:
-                listeners.check_connection(checks, service, service_port.port, cluster, reachable.spec.nodeName)
+                is_new = progress.has_just_started(reachable, cluster)
+                listeners.check_connection(checks, service, service_port.port, cluster, reachable.spec.nodeName, is_new)
             for pod in examined:
                 protocols.check_declared(checks, service, service_port, pod, cluster)
     if len(ready) > len(examined) == EXAMINED_MAX:
@@ -112,7 +113,7 @@ def _explain_wait(service: core.Service, pods: Sequence[core.Pod], cluster: Clus
     elif pods:
         cause = why_starting(pods, cluster)
     elif progress.is_new(service, cluster, progress.APPLY_S):
-        cause = "It has just been created."
+        cause = f"It has just been created, and no pod has {_format_labels(dict(service.spec.selector))} yet."
     return progress.report(service, f"has no endpoints at the moment. {cause}") if cause else None
 
 
@@ -174,6 +175,8 @@ def _check_target_port(
             if cluster.sockets(pod) is not None:
                 checks.checked.append("target port")
             checks.skip("connection to the pod", cluster.why_unknown("probe"))
+        elif result.error and progress.has_just_started(pod, cluster):  # the connection may predate the sockets
+            checks.pending.append(f"is waiting for pod {name}, which has just started, to accept connections")
         elif result.error:
             failures.append((pod, f"a connection from the node to port {number} of pod {name} fails ({result.error})"))
         else:

@@ -62,7 +62,7 @@ def count_ready(pods: Iterable[core.Pod]) -> int:
 def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet."""
     kind, pods = kind_name(owner), pods_of(owner, cluster)
-    if progress.announced_wait(owner):
+    if progress.announced_wait(owner) and all(meta.pod_is_ready(pod) or meta.is_deleting(pod) for pod in pods):
         return progress.why_held(owner)
     name, desired, ready_count = f"{kind} {owner.metadata.name}", desired_pods(owner), count_ready(pods)
     if "pods" in cluster.hidden or (kind == "Deployment" and "replicasets" in cluster.hidden):
@@ -74,7 +74,7 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     if ready_count >= desired:  # pods that were evicted or rejected stay after they are replaced
         unready = [pod for pod in unready if not meta.pod_is_finished(pod)]
-    if kind == "Deployment" and owner.spec.paused:
+    if kind == "Deployment" and owner.spec.paused and not progress.announced_wait(owner):
         steps.append((f"ctl rollout resume {object_arg(owner)}{namespace_flag(owner)}", "resume the rollout"))
     elif kind == "Deployment" and unready and count_ready(_old_pods(owner, cluster)):
         text = f"{name} is rolling out, with {ready_count} of {count(desired, 'pod')} ready."

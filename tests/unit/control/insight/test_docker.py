@@ -50,3 +50,10 @@ def test_the_first_line_has_the_cause(subject: Container, is_problem: bool, word
 def test_a_service_that_has_not_started_names_its_failed_dependency() -> None:
     response = why(container("web", {"Status": "created"}), [container("migrate", FAILED)])
     assert "it depends on migrate, which exited with code 1" in response.summary
+
+
+@pytest.mark.parametrize(("uptime_s", "is_problem"), [(1, False), (30, True)])
+def test_a_program_has_time_to_open_its_port(uptime_s: float, is_problem: bool) -> None:
+    ports = {"PortBindings": {"80/tcp": [{"HostPort": "8080"}]}}
+    response = why(container("web", host=ports, sockets=[], uptime_s=uptime_s), [])
+    assert (response.is_problem, response.is_progressing) == (is_problem, not is_problem)
