@@ -4,7 +4,7 @@
 | --- | --- | --- |
 | ``network`` | the forwarded ports of a rootless cluster, and /etc/hosts | any session (both are public) |
 | ``containers`` | some fields of each container | sessions with engine access (``knarr.engine_access``) |
-| ``containers/ID/log`` | the last lines of its log, as text | the same |
+| ``containers/ID/log`` | the last lines of its log, as text; with ``?since=SECONDS``, they have timestamps | the same |
 | ``images``, ``volumes`` | their names and ages, and the containers that use them | the same |
 
 No other request reaches the engine, so the UI cannot change a container or read its environment.
@@ -35,7 +35,7 @@ HOSTNAMES_MAX = 1000
 """Ad blockers add hundreds of thousands of names."""
 ENGINE_URL = "http://engine/v1.45"
 ENGINE_TIMEOUT_S = 30.0
-LOG_LINES = 500
+LOG_LINES, NEW_LOG_LINES = 500, 5000
 BODY_BYTES_MAX = 16 << 20
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 
@@ -68,8 +68,8 @@ class Host:
         expected = proof_of(self._key, secret).encode()
         return bool(self._key) and hmac.compare_digest(expected, proof.encode(errors="replace"))
 
-    async def handle(self, path: str, has_engine_access: bool) -> "web.Response":
-        """Respond to a GET of a path below /ui/host/. Raises Forbidden, NotFound, Unavailable."""
+    async def handle(self, path: str, has_engine_access: bool, since: str | None = None) -> "web.Response":
+        """Respond to a GET of a path below /ui/host/. Raises BadRequest, Forbidden, NotFound, Unavailable."""
         from aiohttp import web
 
         if path == "network":
@@ -79,7 +79,7 @@ class Host:
         if not has_engine_access:
             raise errors.Forbidden("containers are shown only if the user of 'ctl ui' may open the engine's socket")
         if match[1]:
-            body, content_type = await self._get(f"/containers/{match[1]}/logs?stdout=1&stderr=1&tail={LOG_LINES}")
+            body, content_type = await self._get(f"/containers/{match[1]}/logs?{_log_query(since)}")
             output = demultiplex(body) if content_type == MULTIPLEXED else body
             return web.Response(text=output.decode(errors="replace"))
         containers = await self._get_json("/containers/json?all=1")
@@ -123,6 +123,15 @@ class Host:
             if getattr(err, "status", 0) == 404:
                 raise errors.NotFound("the container does not exist") from err
             raise errors.Unavailable(f"the request to the Docker engine failed: {str(err) or 'timeout'}") from err
+
+
+def _log_query(since: str | None) -> str:
+    """The engine's parameters for a log. Raises BadRequest."""
+    if since is None:
+        return f"stdout=1&stderr=1&tail={LOG_LINES}"
+    if not re.fullmatch("[0-9]{1,12}", since):
+        raise errors.BadRequest("since must be a number of seconds since 1970")
+    return f"stdout=1&stderr=1&timestamps=1&since={since}&tail={NEW_LOG_LINES if int(since) else LOG_LINES}"
 
 
 def _key_permissions(socket: Path) -> tuple[int, int, int]:

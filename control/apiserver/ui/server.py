@@ -9,6 +9,8 @@ the token in its header, which no other website can send:
 - **The secret in the URL** works once, within a minute. It is in the fragment, which browsers do not send, and the UI
   removes it from the browser's history.
 - **Other users of the host**, who can see the command line of the browser, cannot use the secret in it.
+
+Until the user allows changes, the UI has a read-only token (``POST /ui/session?readOnly=true``).
 """
 
 import asyncio
@@ -182,11 +184,16 @@ class WebUI:
             return await self._session(request)
         if request.path.startswith(HOST) and request.method == "GET":
             session = self._session_of(_token(request))
-            return await self._host.handle(request.path.removeprefix(HOST), session.has_engine_access)
+            return await self._host.handle(
+                request.path.removeprefix(HOST), session.has_engine_access, request.query.get("since")
+            )
         if request.path.startswith(PREFIX) and request.method in ("GET", "HEAD"):
             return _file(request.path.removeprefix(PREFIX) or "index.html")
         if request.path == "/" and "Authorization" not in request.headers:
             return web.Response(status=302, headers={"Location": PREFIX})
+        if request.method not in ("GET", "HEAD") and not self._sessions.may_write(_token(request)):
+            self._session_of(_token(request))  # an expired token gets status 401, so that the browser renews it
+            raise errors.Forbidden('the web UI is read-only: turn on "Allow changes"')
         return await handler(request)
 
     async def _session(self, request: "web.Request") -> "web.StreamResponse":
@@ -208,7 +215,7 @@ class WebUI:
             raise errors.Forbidden("this URL was issued for the browser of another user on this host")
         has_engine_access = self._host.accepts(secret, request.headers.get("Knarr-Engine-Proof", ""))
         ticket = self._sessions.enter(secret, owner, has_engine_access) or secret
-        token = self._sessions.token_for(ticket, owner)
+        token = self._sessions.token_for(ticket, owner, is_read_only=request.query.get("readOnly") == "true")
         if token is None:
             raise errors.Unauthorized("this URL was already used, or is older than a minute: run 'ctl ui' again")
         if invitation is not None:

@@ -13,7 +13,7 @@ import secrets
 import time
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from control.apiserver.identity import User
 
@@ -43,6 +43,11 @@ class Credential:
         return 0 < self.ends_at - now <= lifetime_s + 60
 
 
+class _Token(NamedTuple):
+    ticket_hash: str = ""
+    is_read_only: bool = True
+
+
 class Sessions:
     """Invitations that are still open, sessions, and their tokens. ``clock`` gives the seconds since 1970."""
 
@@ -50,7 +55,7 @@ class Sessions:
         self._clock = clock
         self._invitations: dict[str, Credential] = {}
         self._sessions: dict[str, Credential] = {}
-        self._tickets: dict[str, str] = {}  # by token
+        self._tokens: dict[str, _Token] = {}
 
     def invite(self, user: User, owner: int | None = None) -> str:
         """A secret with which one browser can sign in as ``user``."""
@@ -70,15 +75,24 @@ class Sessions:
             return None
         return _add(self._sessions, Credential(invitation.user, self._clock() + SESSION_S, owner, has_engine_access))
 
-    def token_for(self, ticket: str, owner: int | None) -> str | None:
+    def token_for(self, ticket: str, owner: int | None, is_read_only: bool = False) -> str | None:
         """A new token. None if the session has ended, or is that of another Linux user."""
         self._forget()
         session = self._sessions.get(_hash(ticket))
-        return _add(self._tickets, _hash(ticket)) if session is not None and session.owner == owner else None
+        if session is None or session.owner != owner:
+            return None
+        return _add(self._tokens, _Token(_hash(ticket), is_read_only))
+
+    def may_write(self, token: str) -> bool:
+        """Whether a token is known, and was not issued only for reading."""
+        return not self._find_token(token).is_read_only
+
+    def _find_token(self, token: str) -> _Token:
+        return self._tokens.get(_hash(token), _Token())
 
     def session_of(self, token: str) -> Credential | None:
         """The session of a token, unless it has ended."""
-        session = self._sessions.get(self._tickets.get(_hash(token), ""))
+        session = self._sessions.get(self._find_token(token).ticket_hash)
         return session if session is not None and session.is_valid(self._clock(), SESSION_S) else None
 
     def user_of(self, token: str) -> User | None:
@@ -87,7 +101,7 @@ class Sessions:
 
     def leave(self, token: str) -> bool:
         """End a token's session, with all its tokens. False if the token is unknown."""
-        return self._sessions.pop(self._tickets.get(_hash(token), ""), None) is not None
+        return self._sessions.pop(self._find_token(token).ticket_hash, None) is not None
 
     def dump(self) -> str:
         """The sessions that may outlive the process, as JSON: those whose browser's owner is known."""

@@ -309,7 +309,7 @@ async def test_containers_custom_kinds_and_links_to_the_app(cluster: Any, tmp_pa
 
 @pytest.mark.long
 @pytest.mark.timeout(400)
-async def test_two_copies_of_an_app_and_a_project_of_ctl_dev(cluster: Any, tmp_path: Path) -> None:
+async def test_two_copies_of_an_app_and_a_status_of_ctl_dev_0_2(cluster: Any, tmp_path: Path) -> None:
     screenshots = Path(SCREENSHOTS or tmp_path)
     for namespace, image in (("a", "python:host"), ("b", "Invalid:Name")):
         cluster.ctl("create", "namespace", namespace)
@@ -337,7 +337,8 @@ async def test_two_copies_of_an_app_and_a_project_of_ctl_dev(cluster: Any, tmp_p
         assert await browser.run("[...document.querySelectorAll('#dev .app-link')].length") == 1
         await browser.screenshot(screenshots / "namespaces.png", height=1300)
         await browser.run("document.querySelector('#dev .logs a').click()")
-        await browser.sees("Serving HTTP", "#details pre")
+        await browser.sees("web | Serving HTTP", "#details pre")
+        assert not await browser.run("Boolean(document.querySelector('.rebuild'))"), "0.2 takes no requests"
         cluster.ctl("delete", "configmap", "-n", "a", "status")
         await until_async(partial(browser.run, "dev.hidden"), "the end of the project")
 

@@ -1,11 +1,12 @@
 // The actions that change the cluster: restart, scale, delete and undo. Each is a command to copy, and has a button
-// only while the user allows changes. The last change can be reverted.
+// only while the user allows changes. The last change can be reverted. A rebuild is a request to `ctl dev`.
 
 import { byId, el } from "./dom.js";
 import { pathOf, resourceOf, singularOf } from "./kinds.js";
 import { getJson, request } from "./session.js";
 import { moment } from "./timetravel.js";
 
+const REBUILD_TIMEOUT_MS = 8000;
 const RESTARTING = ["deployments", "statefulsets", "daemonsets"];
 const SCALING = ["deployments", "statefulsets", "replicationcontrollers"];
 const DELETABLE = [...RESTARTING, ...SCALING, "cronjobs", "services", "ingresses", "gateways", "httproutes", "grpcroutes", "pods"];
@@ -39,6 +40,26 @@ export function actions({ plural, namespace, name, object }) {
   const row = ([label, text, work]) => el("li", {}, isOn && el("button", { onclick: () => run(text, work) }, label), ...command(text));
   const items = el("ul", { class: "actions" }, rows.map(row));
   return isOn ? el("div", {}, el("h3", {}, "Actions"), items) : el("details", {}, el("summary", {}, "Commands"), items);
+}
+
+/** Ask `ctl dev` to rebuild a service, or without one the project. It confirms the request by deleting its key. */
+export async function requestRebuild(project, service) {
+  const path = `/api/v1/namespaces/${project.namespace}/configmaps/${project.configMap}`;
+  const [key, token] = [service ? `rebuild.${service.name}` : "rebuild", crypto.randomUUID()];
+  try {
+    // It has no trace ID, because `ctl undo` has nothing to revert.
+    const body = JSON.stringify({ data: { [key]: token } });
+    await request(`${path}?fieldManager=knarr-ui`, { method: "PATCH", headers: { "Content-Type": "application/merge-patch+json" }, body });
+  } catch (err) {
+    return report("The rebuild could not be requested:", err.message);
+  }
+  report("Requested a rebuild of", (service ?? project).name);
+  const confirmation = byId("toast").firstChild;
+  for (const end = Date.now() + REBUILD_TIMEOUT_MS; (await getJson(path).catch(() => null))?.data?.[key] === token; ) {
+    if (Date.now() > end) return report("“ctl dev” has not responded yet. Check that it is running in", project.directory);
+    await new Promise((resolve) => setTimeout(resolve, 1000));
+  }
+  if (confirmation.isConnected) byId("toast").hidden = true;
 }
 
 /** Run `work`, which returns a function that reverts it, or the reason why it cannot be reverted. */

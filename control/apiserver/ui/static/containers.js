@@ -3,13 +3,11 @@
 import { command } from "./actions.js";
 import { byId, el, properties, reconcile, setText } from "./dom.js";
 import { linkToContainer } from "./links.js";
-import { stripControls } from "./log.js";
+import { LogView, Poller, readContainerLog } from "./log.js";
+import { LogBuffer } from "./logbuffer.js";
 import { appLinks } from "./services.js";
-import { request } from "./session.js";
 import { HEALTH } from "./status.js";
 import { containerUrls } from "./urls.js";
-
-const LOG_POLL_MS = 1500;
 
 /** The state of a container, in the terms of pods. `docker stop` causes the exit codes 137 and 143. */
 function healthOf({ state, status }) {
@@ -18,9 +16,11 @@ function healthOf({ state, status }) {
   return { created: "pending", paused: "pending", removing: "terminating" }[state] ?? "failing";
 }
 
-/** Draw the containers of `host` that match `filter`. */
-export function drawContainers({ containers, network, error }, filter) {
-  const matching = (containers ?? []).filter((container) => filter.matches(`${container.name} ${container.project}`.toLowerCase(), healthOf(container)));
+/** Draw the containers of `host` that match `filter`, except those that `devProjects` already show. */
+export function drawContainers({ containers, network, error }, filter, devProjects) {
+  const shown = new Set(devProjects.flatMap(({ services }) => services).flatMap((service) => service.containers.map(({ name }) => name)));
+  const others = (containers ?? []).filter(({ name }) => !shown.has(name));
+  const matching = others.filter((container) => filter.matches(`${container.name} ${container.project}`.toLowerCase(), healthOf(container)));
   const section = byId("containers");
   section.hidden = !matching.length;
   setText(section.querySelector(".remark"), error);
@@ -31,7 +31,7 @@ export function drawContainers({ containers, network, error }, filter) {
       el("span", { class: "tile", "data-health": healthOf(container), role: "img", "aria-label": HEALTH[healthOf(container)].name }),
       el("a", { href: linkToContainer(container), title: container.name }, container.service ? container.name.replace(`${container.project}-`, "") : container.name),
       el("span", { class: "addresses" }, container.image),
-      el("span", { class: "urls" }, appLinks(containerUrls(container, network))),
+      el("span", { class: "urls" }, appLinks(containerUrls(container, network).slice(0, 1))),
       el("span", { class: "status" }, container.status),
     );
   const projects = [...new Set(matching.map(({ project }) => project))].sort((a, b) => !a - !b || a.localeCompare(b));
@@ -69,34 +69,12 @@ export function renderContainer(body, container, network) {
   ]);
 }
 
-/** The last lines of a container's log, followed as it grows. */
-export class ContainerLog {
-  #isClosed = false;
-
-  constructor(root, { id }) {
-    this.id = id;
-    this.text = el("pre", { class: "log", tabindex: "0", role: "log", "aria-live": "off", "aria-label": "Log" });
-    this.state = el("p", { class: "remark", role: "status" });
-    root.replaceChildren(this.text, this.state);
-    this.#poll();
-  }
-
-  close() {
-    this.#isClosed = true;
-  }
-
-  async #poll() {
-    if (this.#isClosed) return;
-    if (!document.hidden) await this.#fetch().catch((err) => setText(this.state, err.message));
-    setTimeout(() => this.#poll(), LOG_POLL_MS);
-  }
-
-  async #fetch() {
-    const log = await (await request(`/ui/host/containers/${this.id}/log`)).text();
-    const { text: box } = this;
-    const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
-    setText(box, stripControls(log));
-    setText(this.state, log ? "" : "The log is empty.");
-    if (isAtEnd) box.scrollTop = box.scrollHeight;
-  }
+/** Show the log of the container that `find()` returns, also after it is recreated. Returns an object to close. */
+export function followContainerLog(root, find) {
+  const [view, buffer] = [new LogView(root), new LogBuffer()];
+  return new Poller(async () => {
+    const id = find()?.id;
+    await buffer.read(id ? [{ key: id, opening: buffer.lines.length > 0 && "the container was recreated", read: (after) => readContainerLog(id, after) }] : []);
+    view.show(buffer.lines, [id ? (buffer.errors[0]?.message ?? (!buffer.lines.length && "The log is empty.")) : "The container was removed."]);
+  });
 }

@@ -1,11 +1,12 @@
 // The details panel of one object. The URL selects it: #/pods/NAMESPACE/NAME, or for example #/.../NAME/log.
-// Docker containers have the kind "docker".
+// Docker containers have the kind "docker", and the projects of `ctl dev` "dev".
 // While the slider is in the past, so is everything here.
 
-import { ContainerLog, renderContainer } from "./containers.js";
+import { followContainerLog, renderContainer } from "./containers.js";
+import { ProjectPanel } from "./devpanel.js";
 import { el, setText } from "./dom.js";
 import { WORKLOADS, isKnown, pathOf, singularOf } from "./kinds.js";
-import { currentRoute, linkTo } from "./links.js";
+import { PROJECT, currentRoute, linkTo } from "./links.js";
 import { LiveList, PastList, atVersion } from "./live.js";
 import { Log } from "./log.js";
 import { selectedBy } from "./model.js";
@@ -30,8 +31,8 @@ export class Details {
   #isDrawn = false; // whether a part that does not change is there
   #opener = null;
 
-  constructor(root, { lists, past, usage, model, host }) {
-    Object.assign(this, { root, lists, past, usage, model, host });
+  constructor(root, { lists, past, usage, model, host, projects }) {
+    Object.assign(this, { root, lists, past, usage, model, host, projects });
     addEventListener("keydown", (event) => {
       const isTyping = event.target.closest?.("textarea, select, #filter") || event.target.matches?.("#search, #command") && event.target.value;
       if (event.key === "Escape" && !isTyping && this.#target) location.hash = "#";
@@ -41,7 +42,8 @@ export class Details {
   /** Show the object that the URL names. */
   route() {
     const [plural, namespace, name, part = "", container, previous] = currentRoute();
-    const target = (plural === DOCKER || isKnown(plural)) && name && Object.hasOwn(TABS, part) ? { plural, namespace, name, part, container, previous: Boolean(previous) } : null;
+    const isValid = plural === PROJECT || ((plural === DOCKER || isKnown(plural)) && Object.hasOwn(TABS, part));
+    const target = isValid && name ? { plural, namespace, name, part, container, previous: Boolean(previous) } : null;
     const isMoved = this.#moment !== moment();
     const isOther = !target || ["plural", "namespace", "name"].some((key) => target[key] !== this.#target?.[key]);
     const isSame = !isOther && !isMoved;
@@ -52,11 +54,12 @@ export class Details {
     if (!isSame) this.#closeLists();
     this.#target = target;
     document.body.classList.toggle("has-details", Boolean(target));
-    document.body.classList.toggle("wide", part === "terminal" || part === "log");
+    document.body.classList.toggle("wide", part === "terminal" || part === "log" || plural === PROJECT);
     this.root.hidden = !target;
     if (!target) return this.#restoreFocus();
     if (!isSame) this.#follow();
-    this.#drawFrame();
+    if (plural === PROJECT) this.#openProject();
+    else this.#drawFrame();
     if (isOther) this.title.focus();
     else if (hadFocus && !this.root.contains(document.activeElement)) this.root.querySelector("[aria-current]")?.focus();
   }
@@ -80,13 +83,18 @@ export class Details {
   #follow() {
     this.#opener ??= document.activeElement;
     const { plural, namespace, name } = this.#target;
-    if (plural === DOCKER) return;
+    if (plural === DOCKER || plural === PROJECT) return;
     const changed = () => this.update();
     const selector = (field) => `fieldSelector=${encodeURIComponent(`${field}=${name}`)}`;
     const list = (path, query) => (moment() ? new PastList(path, changed, query, moment().version) : new LiveList(path, changed, query));
     if (moment() || !(plural in this.lists)) this.#list = list(pathOf(plural, namespace), selector("metadata.name"));
     this.#insight = new Insight(this.#target, changed);
     this.#events = list(pathOf("pods", namespace).replace(/pods$/, "events"), selector("involvedObject.name"));
+  }
+
+  #openProject() {
+    this.#part = new ProjectPanel(this.root, { ...this.#target, service: this.#target.container }, this.projects);
+    this.title = this.#part.title;
   }
 
   #drawFrame() {
@@ -124,6 +132,7 @@ export class Details {
   /** Show the newest state. */
   update() {
     if (!this.#target) return;
+    if (this.#target.plural === PROJECT) return this.#part.update();
     if (this.#moment !== moment()) return this.route();
     if (this.#target.plural === DOCKER) return this.#updateContainer();
     const object = this.#object;
@@ -145,13 +154,12 @@ export class Details {
   }
 
   #updateContainer() {
-    const container = this.host.containers?.find(({ name }) => name === this.#target.name);
-    if (this.#part && this.#part.id !== container?.id) {
-      this.#part.close(); // the container was removed or recreated
-      this.#part = null;
-    }
+    if (this.#part) return; // a log continues with the next container of that name
+    const { name } = this.#target;
+    const find = () => this.host.containers?.find((container) => container.name === name);
+    const container = find();
     if (!container) this.#remark(this.host.containers ? "No container with this name exists." : this.host.error || (hasEngineAccess() ? "Loading …" : "This session has no access to the Docker engine."));
-    else if (this.#target.part === "log") this.#part ??= new ContainerLog(this.body, container);
+    else if (this.#target.part === "log") this.#part = followContainerLog(this.body, find);
     else renderContainer(this.body, container, this.host.network);
   }
 

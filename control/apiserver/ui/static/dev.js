@@ -1,19 +1,18 @@
-// The projects of `ctl dev`: each service with its last build, error, URLs and logs.
+// The projects of `ctl dev` in the overview: each service with its state, URL, last build and problem.
 
-import { readProject } from "./devstatus.js";
+import { requestRebuild } from "./actions.js";
 import { byId, el, reconcile, setChildren } from "./dom.js";
-import { linkTo } from "./links.js";
-import { stripControls } from "./log.js";
+import { linkToProject, linkToService } from "./links.js";
+import { stripControls } from "./logbuffer.js";
 import { formatDuration } from "./quantities.js";
 import { appLinks } from "./services.js";
 
-const MAX_LOGS = 3;
+const EXCERPT_LINES = 3;
 
 const blocks = new Map(); // by the ConfigMap's uid
 
-/** Draw the projects whose status is in `configMaps`. Only services that match `filter` are shown. */
-export function drawProjects(configMaps, filter) {
-  const projects = configMaps.map(readProject).filter(Boolean).sort((a, b) => a.name.localeCompare(b.name) || a.namespace.localeCompare(b.namespace));
+/** Draw the projects. Only services that match `filter` are shown. */
+export function drawProjects(projects, filter) {
   for (const uid of blocks.keys()) if (!projects.some((project) => project.uid === uid)) blocks.delete(uid);
   const section = byId("dev");
   section.hidden = !projects.length;
@@ -24,29 +23,49 @@ function block(project, filter) {
   if (!blocks.has(project.uid)) blocks.set(project.uid, el("article", {}, el("div"), el("ul")));
   const root = blocks.get(project.uid);
   const [head, list] = root.children;
-  const place = el("span", { class: "addresses" }, `namespace ${project.namespace}${project.directory && `, ${project.directory}`}`);
-  reconcile(head, [el("h3", {}, project.name, place), errorText(project.error)].filter(Boolean));
+  const where = project.isOnEngine ? "on the Compose engine" : `on pods in namespace ${project.namespace}`;
+  const place = el("p", { class: "place", title: project.runsOnReason || null }, [project.directory, where].filter(Boolean).join(", "));
+  reconcile(head, [el("h3", {}, el("a", { href: linkToProject(project) }, project.name)), place, project.error && errorText(project.error)].filter(Boolean));
   // The rows are updated one by one, so that a link keeps the focus while the age of a build changes.
-  const rows = project.services.filter(({ name, health }) => filter.matches(name.toLowerCase(), health)).map(row);
+  const rows = project.services.filter(({ name, health }) => filter.matches(name.toLowerCase(), health)).map((service) => row(project, service));
   if (list.children.length !== rows.length) list.replaceChildren(...rows);
   else rows.forEach((item, index) => reconcile(list.children[index], [...item.children]));
   return root;
 }
 
-const errorText = (text) => text && el("pre", { class: "error", tabindex: "0" }, stripControls(text));
+function row(project, service) {
+  const name = el("a", { class: "service", href: linkToService(project, service), title: service.name }, service.name);
+  const actions = el("span", { class: "logs" }, el("a", { href: linkToProject(project, service), "aria-label": `Logs of ${service.name}` }, "Logs"));
+  return el("li", {}, name, stateBadge(service), urlOf(service), buildSummary(service), actions, rebuildButton(project, service), problemOf(project, service));
+}
 
-function row({ name, state, health, builtAt, buildSeconds, error, links, addresses, pods }) {
-  const build = builtAt ? `built ${formatDuration(Math.max(0, Date.now() - builtAt * 1000))} ago in ${buildSeconds.toFixed(1)} s` : "";
-  const logLink = (pod, index) => el("a", { href: linkTo({ metadata: pod }, "pods", "log"), title: pod.name }, index ? `${index + 1}` : "Logs");
-  return el(
-    "li",
-    {},
-    el("span", { class: "tile", "data-health": health, "aria-hidden": "true" }),
-    el("b", {}, name),
-    el("span", { class: "addresses" }, build),
-    el("span", { class: "urls" }, appLinks(links), addresses.map((address) => el("code", {}, address))),
-    el("span", { class: "urls logs" }, pods.slice(0, MAX_LOGS).map(logLink)),
-    el("span", { class: "status" }, state),
-    errorText(error) || null,
-  );
+export const errorText = (text) => el("pre", { class: "error", tabindex: "0" }, stripControls(text));
+
+export const stateBadge = ({ state, health, buildFailed }) =>
+  el("span", { class: "status", "data-health": health }, el("span", { class: "tile", "data-health": health, "aria-hidden": "true" }), buildFailed ? "build failed" : state);
+
+export const urlOf = ({ url, links }) => el("span", { class: "url" }, links.includes(url) ? appLinks([url]) : url && el("code", {}, url));
+
+export function buildSummary({ builtAt, buildSeconds, buildFailed }) {
+  const age = formatDuration(Math.max(0, Date.now() - builtAt * 1000));
+  return el("span", { class: "built" }, builtAt > 0 && (buildFailed ? `failed ${age} ago` : `built ${age} ago in ${buildSeconds.toFixed(1)} s`));
+}
+
+/** Why a service has failed, or what it waits for; null if there is nothing to report. */
+export function problemOf(project, service) {
+  const { error, health, buildFailed, buildLog, buildErrorLine } = service;
+  if (buildFailed && buildLog) {
+    const [message, ...output] = buildLog.trimEnd().split("\n").slice(buildErrorLine);
+    const link = el("a", { href: linkToProject(project, service, "build") }, "Open the build log");
+    return el("div", { class: "problem" }, errorText([message, ...output.slice(-EXCERPT_LINES)].join("\n")), link);
+  }
+  return error ? el("div", { class: "problem" }, health === "failing" ? errorText(error) : stripControls(error)) : null;
+}
+
+/** The button that rebuilds a service, or without one the whole project; null if `ctl dev` cannot do that. */
+export function rebuildButton(project, service) {
+  if (!project.canRebuild || (service && !service.canRebuild)) return null;
+  const isAllowed = byId("allow-changes").checked;
+  const attributes = { class: "rebuild", "aria-label": `Rebuild ${service?.name ?? "all"}`, disabled: !isAllowed, title: !isAllowed && "Turn on “Allow changes” first" };
+  return el("button", { ...attributes, onclick: () => requestRebuild(project, service) }, service ? "Rebuild" : "Rebuild all");
 }

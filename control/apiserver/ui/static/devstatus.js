@@ -5,7 +5,7 @@ export const STATUS_LABEL = "knarr.dev/dev-status";
 const HEALTH = new Map(Object.entries({ building: "starting", starting: "starting", ready: "ready", completed: "completed", failed: "failing" }));
 const MAX_ITEMS = 200;
 
-const text = (value) => (typeof value === "string" ? value : "");
+const text = (value) => (typeof value === "string" ? value.replace(/\p{Surrogate}/gu, "?") : ""); // a URL cannot have half a character
 const number = (value) => (Number.isFinite(value) && value > 0 ? value : 0);
 const list = (value) => (Array.isArray(value) ? value.slice(0, MAX_ITEMS) : []);
 const isLink = (url) => /^https?:\/\/[^\s/]\S*$/.test(url);
@@ -19,12 +19,28 @@ export function readProject({ metadata, data }) {
     return null;
   }
   if (status?.version !== 1) return null;
-  const { uid, namespace } = metadata;
-  return { uid, namespace, name: text(status.name), directory: text(status.directory), error: text(status.error), services: list(status.services).filter(Boolean).map(readService) };
+  return {
+    uid: metadata.uid,
+    namespace: metadata.namespace,
+    configMap: metadata.name,
+    name: text(status.name),
+    directory: text(status.directory),
+    error: text(status.error),
+    isOnEngine: status.runsOn === "engine",
+    runsOnReason: text(status.runsOnReason),
+    canRebuild: status.canRebuild === true,
+    services: list(status.services).filter(Boolean).map(readService),
+  };
 }
 
+/** The projects of these ConfigMaps, by name. */
+export const readProjects = (configMaps) => configMaps.map(readProject).filter(Boolean).sort((a, b) => a.name.localeCompare(b.name) || a.namespace.localeCompare(b.namespace));
+
+/** Release 0.2 wrote none of the fields from `url` on. */
 function readService(service) {
-  const urls = list(service.urls).map(text).filter(Boolean);
+  const urls = [...list(service.urls), service.url].map(text).filter(Boolean);
+  const { workload } = service;
+  const buildFailed = service.buildFailed === true && service.state === "failed";
   const pods = list(service.pods).map((key) => /^([a-z0-9][-a-z0-9]*)\/([a-z0-9][-a-z0-9.]*)$/.exec(text(key)));
   return {
     name: text(service.name),
@@ -34,7 +50,29 @@ function readService(service) {
     buildSeconds: number(service.buildSeconds),
     error: text(service.error),
     links: urls.filter(isLink),
-    addresses: urls.filter((url) => !isLink(url)),
     pods: pods.filter(Boolean).map(([, namespace, name]) => ({ namespace, name })),
+    url: text(service.url) || (urls.find(isLink) ?? urls[0] ?? ""),
+    workload: text(workload?.kind) ? { kind: text(workload.kind), namespace: text(workload.namespace), name: text(workload.name) } : null,
+    containers: list(service.containers).filter((item) => /^[0-9a-f]{64}$/.test(text(item?.id))).map(({ id, name }) => ({ id, name: text(name) })),
+    canRebuild: service.canRebuild === true,
+    buildFailed,
+    buildLog: text(service.buildLog),
+    buildErrorLine: buildFailed && Number.isInteger(service.buildErrorLine) ? Math.max(-1, service.buildErrorLine) : -1,
   };
+}
+
+/** What the headline says about the projects: [{text, health, project, service}]. The rest of it covers their pods. */
+export function projectHeadline(projects) {
+  const all = projects.flatMap((project) => project.services.map((service) => ({ project, service })));
+  const phrase = (matches, health, one, many) => {
+    const found = all.filter(matches);
+    return found.length > 0 && { ...found[0], health, text: found.length > 1 ? `${found.length} ${many}` : one(found[0].service.name) };
+  };
+  const hasFailed = ({ service }) => service.state === "failed" && !service.buildFailed;
+  return [
+    phrase(({ service }) => service.buildFailed, "failing", (name) => `The build of ${name} failed.`, "builds failed."),
+    ...projects.filter(({ error }) => error).map((project) => ({ project, health: "failing", text: `Project ${project.name} has an error.` })),
+    phrase(hasFailed, "failing", (name) => `Service ${name} has failed.`, "services have failed."),
+    phrase(({ service }) => service.state === "building", "starting", (name) => `Building ${name} …`, "builds are running."),
+  ].filter(Boolean);
 }

@@ -1,4 +1,4 @@
-// The filter in the header. It accepts parts of names, and states such as "is:failing". The key "/" focuses it,
+// The filter in the sidebar. It accepts parts of names, and states such as "is:failing". The key "/" focuses it,
 // and Enter opens the matching pod with the worst state.
 
 import { byId, el, reconcile, setText } from "./dom.js";
@@ -29,7 +29,7 @@ export class Filter {
     addEventListener("keydown", (event) => {
       if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest?.("textarea, input[type=search], input:not([type])")) return;
       event.preventDefault();
-      if (!byId("search") && innerWidth <= 1000) location.hash = "#"; // the details panel covers the header
+      if (!byId("search") && innerWidth <= 1200) location.hash = "#"; // the details panel covers the main view
       (byId("search") ?? this.input).select();
       (byId("search") ?? this.input).focus();
     });

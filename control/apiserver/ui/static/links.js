@@ -9,6 +9,15 @@ export function linkTo({ metadata }, kind = "pods", tab = "") {
 /** The URL of a container's details panel. */
 export const linkToContainer = ({ name }, tab = "") => `#/docker//${encodeURIComponent(name)}${tab && `/${tab}`}`;
 
+export const PROJECT = "dev";
+
+/** The URL of the "log" or the "build" of a service of `ctl dev`. Without a service, that of the project's log. */
+export const linkToProject = ({ namespace, configMap }, service, tab = "log") =>
+  linkTo({ metadata: { namespace, name: configMap } }, PROJECT, tab) + (service ? `/${encodeURIComponent(service.name)}` : "");
+
+/** The URL of what matters most about a service: its failed build, or else its log. */
+export const linkToService = (project, service) => linkToProject(project, service, service.buildFailed ? "build" : "log");
+
 /** The decoded parts of the current URL's fragment, after "#/". */
 export function currentRoute() {
   try {

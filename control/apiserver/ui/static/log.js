@@ -1,23 +1,21 @@
-// The log of a pod, or of all pods of a workload or service, in chronological order and followed as it grows.
+// Reads the logs of pods and containers, and shows them as they grow.
 
 import { el, setChildren, setText } from "./dom.js";
+import { LogBuffer, MAX_KEPT, parseLine } from "./logbuffer.js";
 import { request } from "./session.js";
 import { moment } from "./timetravel.js";
 
 const LINES = 500;
-const MAX_KEPT = 5000;
 const PODS = 20;
-const POLL_MS = 1500; // a browser opens six connections at most, so it cannot follow many logs
-const CONTROLS = /\x1b\[[0-9;?]*[A-Za-z]|\x1b\][^\x07]*\x07|[\x00-\x08\x0b-\x1f]/g;
+const POLL_MS = 1000; // a browser opens six connections at most, so it cannot follow many logs
+const COLORS = 4;
 
-export const stripControls = (text) => text.replace(CONTROLS, "");
-
-/** The last `limit` lines of a container's log, up to the moment that is shown: [{stamp, text}]. Throws ApiError, NetworkError. */
-export async function readLog(pod, container, { limit = LINES, previous = false, after = "" } = {}) {
+/** The last `limit` lines of a container's log, up to the time `at`: [{stamp, text}]. Throws ApiError, NetworkError. */
+export async function readLog(pod, container, { limit = LINES, previous = false, after = "", at = moment()?.at } = {}) {
   const query = { container, timestamps: true, ...(after && { sinceTime: `${after.slice(0, 19)}Z` }) };
-  if (!moment()) return (await lines(pod, { ...query, previous, tailLines: limit })).filter(({ stamp }) => stamp > after);
+  if (!at) return lines(pod, { ...query, previous, tailLines: after ? MAX_KEPT : limit });
   // The node keeps the logs of a container's last two runs. Either may cover the selected time.
-  const until = new Date(moment().at).toISOString().replace("Z", "999999Z");
+  const until = new Date(at).toISOString().replace("Z", "999999Z");
   const runs = await Promise.allSettled([true, false].map((previous) => lines(pod, { ...query, previous }, until, limit)));
   return runs.flatMap((run) => run.value ?? []).slice(-limit);
 }
@@ -31,7 +29,7 @@ async function lines({ metadata }, query, until = "9", limit = MAX_KEPT) {
     const part = await reader.read();
     const whole = (rest + (part.value ?? "\n")).split("\n");
     rest = whole.pop();
-    const parsed = whole.filter(Boolean).map(parse);
+    const parsed = whole.filter(Boolean).map(parseLine);
     kept = [...kept, ...parsed.filter(({ stamp }) => stamp <= until)].slice(-limit);
     done = part.done || parsed.some(({ stamp }) => stamp > until);
   }
@@ -39,80 +37,108 @@ async function lines({ metadata }, query, until = "9", limit = MAX_KEPT) {
   return kept;
 }
 
-/** A line with its timestamp, which is padded so that timestamps compare as strings. */
-function parse(line) {
-  const [, seconds = "", fraction = "", text = line] = /^(\S{19})(?:\.(\d+))?Z ?(.*)$/s.exec(line) ?? [];
-  return { stamp: `${seconds}.${fraction.padEnd(9, "0")}Z`, text: stripControls(text) };
+/** Like `readLog`, for a Docker container. It may repeat lines of the second of `after`. */
+export async function readContainerLog(id, after) {
+  const response = await request(`/ui/host/containers/${id}/log?since=${Date.parse(`${after.slice(0, 19)}Z`) / 1000 || 0}`);
+  return (await response.text()).split("\n").filter(Boolean).map(parseLine);
 }
 
-export class Log {
+/** Calls `work` now, and then regularly while the tab is visible. */
+export class Poller {
+  #isClosed = false;
+
+  constructor(work) {
+    const poll = async (isFirst) => {
+      if (this.#isClosed) return;
+      if (isFirst || !document.hidden) await work();
+      setTimeout(poll, POLL_MS);
+    };
+    poll(true);
+  }
+
+  close() {
+    this.#isClosed = true;
+  }
+}
+
+/** The lines of a log with a search field, and optionally other `tools`. It follows the end unless the user scrolls up. */
+export class LogView {
   #lines = [];
-  #last = new Map(); // the newest time that was read, by the pod's uid
-  #timer = 0;
-  #round = 0;
+  #remarks = [];
+  #rows = new WeakMap(); // by line
+  #colors = new Map(); // by label
+
+  constructor(root, ...tools) {
+    this.box = el("pre", { class: "log", tabindex: "0", role: "log", "aria-live": "off", "aria-label": "Log" });
+    this.state = el("p", { class: "remark", role: "status" });
+    this.search = el("input", { type: "search", id: "search", autocomplete: "off", oninput: () => this.show(this.#lines, this.#remarks) });
+    root.replaceChildren(el("div", { class: "tools" }, el("label", {}, "Search ", this.search), tools), this.box, this.state);
+  }
+
+  show(lines, remarks) {
+    [this.#lines, this.#remarks] = [lines, remarks];
+    const { box } = this;
+    const query = this.search.value.toLowerCase();
+    const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
+    const shown = lines.filter(({ label, text }) => `${label} ${text}`.toLowerCase().includes(query));
+    const rows = new Set(shown.map((line) => this.#rows.get(line) ?? this.#addRow(line)));
+    for (const row of [...box.children]) if (!rows.has(row)) row.remove(); // otherwise all later rows would be moved
+    setChildren(box, rows);
+    setText(this.state, [query && `${shown.length} of ${lines.length} lines.`, ...remarks].filter(Boolean).join(" "));
+    if (isAtEnd) box.scrollTop = box.scrollHeight;
+  }
+
+  #addRow(line) {
+    const { stamp, label, title, text, isDivider } = line;
+    if (!this.#colors.has(label)) this.#colors.set(label, this.#colors.size % COLORS);
+    const time = el("time", { datetime: stamp, title: stamp }, new Date(stamp).toLocaleTimeString("en-GB"));
+    const row = el("div", { class: isDivider && "divider" }, time, " ", label && el("b", { title, "data-color": this.#colors.get(label) }, `${label} | `), text);
+    this.#rows.set(line, row);
+    return row;
+  }
+}
+
+/** The log of a pod, or of all pods of a workload or service. */
+export class Log {
+  #buffer = null;
+  #poller = null;
 
   /** `podsOf()` returns the pods, initially at least one. `container` and `previous` are the initial selection. */
   constructor(root, podsOf, { container, previous }) {
     this.podsOf = podsOf;
     const pods = podsOf();
-    this.text = el("pre", { class: "log", tabindex: "0", role: "log", "aria-live": "off", "aria-label": "Log" });
-    this.state = el("p", { class: "remark", role: "status" });
     this.container = containerSelector(pods[0], () => this.#start(), container);
     this.previous = el("input", { type: "checkbox", id: "previous", checked: previous, onchange: () => this.#start() });
-    this.search = el("input", { type: "search", id: "search", autocomplete: "off", oninput: () => this.#draw() });
     const restarted = ({ status }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])].some((container) => container.restartCount);
     const choice = !moment() && pods.some(restarted) && el("label", {}, this.previous, " previous container");
-    root.replaceChildren(el("div", { class: "tools" }, el("label", {}, "Search ", this.search), this.container.root, choice), this.text, this.state);
+    this.view = new LogView(root, this.container.root, choice);
     this.#start();
   }
 
   close() {
-    this.#round += 1;
-    clearTimeout(this.#timer);
+    this.#poller?.close();
   }
 
   #start() {
     this.close();
-    this.#lines = [];
-    this.#last.clear();
-    this.#read(this.#round);
+    this.#buffer = new LogBuffer();
+    if (moment()) this.#read(this.#buffer);
+    else this.#poller = new Poller(() => this.#read(this.#buffer));
   }
 
-  async #read(round) {
-    const all = this.podsOf().filter((pod) => pod.spec.nodeName);
-    const pods = document.hidden && this.#last.size ? [] : all.slice(0, PODS);
-    const options = (pod) => ({ previous: this.previous.checked, after: this.#last.get(pod.metadata.uid) });
-    const results = await Promise.allSettled(pods.map((pod) => readLog(pod, this.container.value(), options(pod))));
-    if (round !== this.#round) return;
-    const fresh = results.flatMap(({ value = [] }, index) => {
-      const { uid, name } = pods[index].metadata;
-      if (value.length) this.#last.set(uid, value.at(-1).stamp);
-      return value.map((line) => ({ ...line, pod: all.length > 1 ? name : "" }));
+  async #read(buffer) {
+    const pods = this.podsOf().filter((pod) => pod.spec.nodeName);
+    const source = (pod) => ({
+      key: pod.metadata.uid,
+      title: pod.metadata.name,
+      label: pods.length > 1 ? pod.metadata.name.split("-").at(-1) : "",
+      read: (after) => readLog(pod, this.container.value(), { previous: this.previous.checked, after }),
     });
-    if (fresh.length) this.#lines = [...this.#lines, ...fresh].sort((a, b) => (a.stamp < b.stamp ? -1 : +(a.stamp > b.stamp))).slice(-MAX_KEPT);
+    await buffer.read(pods.slice(0, PODS).map(source));
+    if (buffer !== this.#buffer) return; // another container was selected meanwhile
     const empty = moment() ? "No log lines from that time are available." : "The log is empty.";
-    this.remarks = [
-      results.find((result) => result.reason)?.reason.message ?? (!this.#lines.length && empty),
-      all.length > PODS && `Showing the logs of ${PODS} of ${all.length} pods.`,
-    ];
-    this.#draw();
-    if (!moment()) this.#timer = setTimeout(() => this.#read(round), POLL_MS);
+    this.view.show(buffer.lines, [buffer.errors[0]?.message ?? (!buffer.lines.length && empty), pods.length > PODS && `Showing the logs of ${PODS} of ${pods.length} pods.`]);
   }
-
-  #draw() {
-    const { text: box } = this;
-    const query = this.search.value.toLowerCase();
-    const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
-    const shown = this.#lines.filter(({ pod, text }) => `${pod} ${text}`.toLowerCase().includes(query));
-    setChildren(box, shown.map((line) => (line.element ??= row(line))));
-    setText(this.state, [query && `${shown.length} of ${this.#lines.length} lines.`, ...(this.remarks ?? [])].filter(Boolean).join(" "));
-    if (isAtEnd) box.scrollTop = box.scrollHeight;
-  }
-}
-
-function row({ stamp, pod, text }) {
-  const time = el("time", { datetime: stamp, title: stamp }, new Date(stamp).toLocaleTimeString("en-GB"));
-  return el("div", {}, time, " ", pod && el("b", { title: pod }, `${pod.split("-").at(-1)} `), text);
 }
 
 /** A selector for the containers of a pod: {root, value()}. It is hidden if there is only one. */

@@ -5,18 +5,20 @@ import { drawCards } from "./cards.js";
 import { drawContainers } from "./containers.js";
 import { Details } from "./details.js";
 import { drawProjects } from "./dev.js";
-import { STATUS_LABEL } from "./devstatus.js";
+import { collectLogs } from "./devlogs.js";
+import { STATUS_LABEL, projectHeadline, readProjects } from "./devstatus.js";
 import { byId, el, reconcile, setText } from "./dom.js";
 import { Filter, linkToFilter } from "./filter.js";
 import { Host } from "./host.js";
 import { VERSIONS, discovered, setDiscovered } from "./kinds.js";
-import { linkTo } from "./links.js";
+import { linkTo, linkToProject } from "./links.js";
 import { LiveList } from "./live.js";
 import { buildModel, summary } from "./model.js";
 import { drawNodes } from "./nodes.js";
 import { ResourceList } from "./resources.js";
 import { drawServices } from "./services.js";
-import { getJson, hasSockets, request, session, signIn, signOut } from "./session.js";
+import { allowChanges, getJson, hasSockets, request, session, signIn, signOut } from "./session.js";
+import { drawSidebar } from "./sidebar.js";
 import { TimeTravel } from "./timetravel.js";
 import { Usage } from "./usage.js";
 
@@ -69,8 +71,12 @@ async function start() {
   filter = new Filter(redraw);
   host = new Host(redraw);
   resources = new ResourceList(scope, filter);
-  details = new Details(byId("details"), { lists, past, usage, model, host });
-  byId("allow-changes").addEventListener("change", () => details.update());
+  details = new Details(byId("details"), { lists, past, usage, model, host, projects });
+  byId("allow-changes").addEventListener("change", ({ target }) => {
+    allowChanges(target.checked);
+    redraw();
+  });
+  byId("kind").addEventListener("change", ({ target }) => (location.hash = `#/resources/${target.value}`));
   byId("namespace").addEventListener("change", changeNamespace);
   addEventListener("hashchange", route);
   addEventListener("online", () => Object.values(lists).forEach((list) => list.retry()));
@@ -103,6 +109,7 @@ function route() {
   details.route();
   filter.route();
   resources.route();
+  redraw();
 }
 
 /** Poll whether the store accepts writes. No watch can show that, because nothing changes while it does not. */
@@ -148,9 +155,11 @@ function selectNamespace(namespace) {
   select.value = namespace;
 }
 
+const projects = () => readProjects(lists.projects.items);
+
 function model() {
   const live = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, OPTIONAL.includes(name) && !installed.includes(name) ? [] : list.items]));
-  return buildModel(past.objects ?? live, scope(), past.objects ? null : host.network);
+  return buildModel(past.objects ?? live, scope(), past.objects ? null : host.network, past.objects ? [] : projects());
 }
 
 function redraw() {
@@ -161,26 +170,32 @@ function redraw() {
     const view = model();
     fillNamespaces();
     drawConnectionState();
-    drawSummary(view);
+    const all = projects();
+    const shown = all.filter(({ namespace }) => !scope() || namespace === scope());
+    collectLogs(all, lists.pods.items);
+    drawSummary(view, shown);
     drawNodes(view, past.objects ? null : usage);
     drawCards(view, filter);
     filter.draw(view);
     drawServices(view.services.filter(filter.matchesName), view.showsNamespaces);
-    drawContainers(host, filter);
-    drawProjects(lists.projects.items.filter(({ metadata }) => !scope() || metadata.namespace === scope()), filter);
+    drawContainers(host, filter, shown);
+    drawProjects(shown, filter);
     resources.update(view);
+    drawSidebar(shown);
     if (!past.objects) recordActivity(view, lists.warnings.items, scope());
     details.update();
   }, soon);
 }
 
-function drawSummary(view) {
-  const phrases = lists.pods.state === "refused" ? ["You do not have permission to list these pods."] : summary(view);
-  const parts = phrases.map((part) => (typeof part === "string" ? [part] : part));
-  const target = (health, node) => (node ? linkTo(node.object, "nodes") : linkToFilter(`is:${health}`));
-  const part = ([text, health, node]) => el(health ? "a" : "span", { "data-health": health, href: health && target(health, node) }, `${text} `);
-  const heading = byId("summary");
-  reconcile(heading, parts.map(part));
+function drawSummary(view, shown) {
+  const containers = past.objects ? 0 : (host.containers ?? []).filter(({ state }) => state === "running").length;
+  const phrases = lists.pods.state === "refused" ? ["You do not have permission to list these pods."] : summary(view, containers);
+  const part = (text, health, href) => el(href ? "a" : "span", { "data-health": health, href }, `${text} `);
+  const ofPods = ([text, health, node]) => part(text, health, health && (node ? linkTo(node.object, "nodes") : linkToFilter(`is:${health}`)));
+  const ofProject = ({ text, health, project, service }) => part(text, health, linkToProject(project, service, service?.buildFailed || service?.state === "building" ? "build" : "log"));
+  const news = past.objects ? [] : projectHeadline(shown);
+  reconcile(byId("summary"), [...news.map(ofProject), ...phrases.map((phrase) => ofPods([phrase].flat()))]);
+  document.title = [news[0]?.text, "knarr"].filter(Boolean).join(" – "); // visible while the user is in another tab
 }
 
 function fillNamespaces() {

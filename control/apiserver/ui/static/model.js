@@ -6,7 +6,7 @@ import { HEALTH, isTrue, stateOf } from "./status.js";
 import { externalAddresses, ingressTarget, serviceTargets, urlsOf } from "./urls.js";
 
 /** Everything that the main view needs: {nodes, pods, services, byHealth, showsNamespaces}. `network` is that of urls.js. */
-export function buildModel(objects, namespace, network) {
+export function buildModel(objects, namespace, network, projects = []) {
   const { pods, services, gateways = [], httproutes = [], grpcroutes = [] } = objects;
   const backends = [...routeBackends(httproutes, "httproutes", gateways, services), ...routeBackends(grpcroutes, "grpcroutes", gateways, services)];
   const nodes = new Map(objects.nodes.map((node) => [node.metadata.name, nodeEntry(node)]));
@@ -35,6 +35,7 @@ export function buildModel(objects, namespace, network) {
     services: services
       .filter((service) => !namespace || service.metadata.namespace === namespace)
       .map((service) => serviceEntry(service, objects, backends, network))
+      .map((entry) => withWorkloadState(entry, shown, projects))
       .sort((a, b) => compareNamespaces(a.namespace, b.namespace) || isSystem(a) - isSystem(b) || compareNames(a.name, b.name)),
     byHealth: Object.keys(HEALTH).map((health) => [health, shown.filter((entry) => entry.state.health === health)]),
   };
@@ -103,6 +104,21 @@ function serviceEntry(service, { slices, ingresses, services }, backends, networ
   };
 }
 
+/** Add `isStarting` to the entry of a service, and `appUrl`: the one URL to show, unless a project already shows one. */
+function withWorkloadState(entry, pods, projects) {
+  const hasProjects = projects.some(({ isOnEngine }) => !isOnEngine);
+  const needsPods = hasProjects || !entry.readyPods.size || entry.unreadyPods.size > 0;
+  const selected = new Set(needsPods ? selectedBy(entry.service, pods.map(({ pod }) => pod)) : []);
+  const own = pods.filter(({ pod }) => selected.has(pod));
+  const isOwn = ({ namespace, name }) => namespace === entry.namespace && own.some(({ pod }) => pod.metadata.name === name);
+  const isNamed = (workload) => workload?.namespace === entry.namespace && [entry.name, ...Object.values(entry.service.spec.selector ?? {})].includes(workload.name);
+  const app = projects.flatMap(({ services }) => services).find((service) => service.pods.some(isOwn) || isNamed(service.workload));
+  const unready = own.filter(({ state }) => state.health !== "ready");
+  const isHeld = Boolean(entry.service.metadata.annotations?.["knarr.dev/waiting"]);
+  const isStarting = isHeld || app?.health === "starting" || (unready.length > 0 && unready.every(({ state }) => ["starting", "terminating"].includes(state.health)));
+  return { ...entry, isStarting, isCompleted: app?.health === "completed", appUrl: app?.url ? null : entry.urls[0] };
+}
+
 /** The backends of HTTPRoutes or GRPCRoutes, each with its route and the address of the route's Gateway. */
 function routeBackends(routes, plural, gateways, services) {
   return routes.flatMap((route) => {
@@ -132,8 +148,8 @@ function ingressRoutes(ingress, name, services) {
   return leads(ingress.spec.defaultBackend) ? [...byRule, route("default backend")] : byRule;
 }
 
-/** The summary at the top, in parts: texts, [text, health] and [text, health, node]. */
-export function summary({ nodes, pods, byHealth }) {
+/** The summary at the top, in parts: texts, [text, health] and [text, health, node]. `containers`: how many are running. */
+export function summary({ nodes, pods, byHealth }, containers = 0) {
   if (!nodes.length && !pods.length) return ["No nodes and no pods yet."];
   const readyNodes = nodes.filter((node) => node.ready).length;
   const unreadyNodes = nodes.length - readyNodes;
@@ -141,6 +157,7 @@ export function summary({ nodes, pods, byHealth }) {
   const ready = byHealth.find(([health]) => health === "ready")[1].length;
   const on = readyNodes === 1 ? "one node" : `${readyNodes} nodes`;
   if (ready) parts.push([`${ready === 1 ? "One pod is" : `${ready} pods are`} running on ${on}.`, "ready"]);
+  else if (containers && !pods.length) parts.push(`${containers === 1 ? "One container is" : `${containers} containers are`} running, and no pods.`);
   else parts.push(pods.length ? "No pod is ready." : `${on[0].toUpperCase()}${on.slice(1)}, and no pods yet.`);
   if (unreadyNodes) parts.push([`${unreadyNodes === 1 ? "One node is" : `${unreadyNodes} nodes are`} not ready.`, "unreachable", nodes.find((node) => !node.ready)]);
   for (const [health, entries] of byHealth) {

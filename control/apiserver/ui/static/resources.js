@@ -24,16 +24,15 @@ export class ResourceList {
   #timer = 0;
   #view = { pods: [], services: [] }; // the last model of the overview
 
-  /** `scope()` is the selected namespace, and `filter` the filter in the header. */
+  /** `scope()` is the selected namespace, and `filter` the filter in the sidebar. */
   constructor(scope, filter) {
     Object.assign(this, { scope, filter, select: byId("kind"), root: byId("resources") });
-    this.select.addEventListener("change", () => this.update());
   }
 
-  /** Take the kind from the URL, if it is #/resources/KIND. */
+  /** Take the kind from the URL, if it is #/resources/KIND. Without a kind, that is the overview. */
   route() {
-    const [view, kind] = currentRoute();
-    if (view !== "resources" || !kindNamed(kind)) return;
+    const [view, kind = ""] = currentRoute();
+    if (view !== "resources" || (kind && !kindNamed(kind))) return;
     this.#fillKinds();
     this.select.value = kind;
     history.replaceState(null, "", "#");
@@ -70,7 +69,7 @@ export class ResourceList {
     const groups = groupKinds(discovered);
     if (hasEngineAccess()) groups.splice(2, 0, ["Docker", [...HOST_KINDS].map(([name, { kind }]) => [name, kind])]);
     const optgroup = ([label, kinds]) => el("optgroup", { label }, kinds.map(([name, text]) => new Option(text, name)));
-    select.replaceChildren(new Option("Overview", ""), ...groups.map(optgroup));
+    select.replaceChildren(new Option("All kinds …", ""), ...groups.map(optgroup));
     select.value = kindNamed(selected) ? selected : "";
   }
 

@@ -6,8 +6,6 @@ import { highlight } from "./nodes.js";
 import { count } from "./quantities.js";
 import { isBuiltIn, serviceHealth } from "./tables.js";
 
-const MAX_URLS = 2;
-
 const rows = new Map(); // by the service's uid
 const headings = new Map(); // by namespace
 
@@ -42,7 +40,7 @@ function serviceRow(entry) {
   }
   parts.readyPods = entry.readyPods;
   reconcile(parts.routes, entry.routes.map(routeLink));
-  reconcile(parts.urls, appLinks(entry.urls.slice(0, MAX_URLS)));
+  reconcile(parts.urls, appLinks(entry.appUrl ? [entry.appUrl] : []));
   setText(parts.addresses, entry.addresses.join(", "));
   setText(parts.endpoints, endpointSummary(entry));
   setAttribute(parts.endpoints, "data-health", serviceHealth(entry));
@@ -56,8 +54,9 @@ const routeLink = ({ object, plural, text, address }, index, all) =>
 export const appLinks = (urls) => urls.map((url) => el("a", { class: "app-link", href: url, target: "_blank", rel: "noopener noreferrer" }, url));
 
 /** A summary of a service's endpoints. */
-export function endpointSummary({ readyPods, unreadyPods, otherEndpoints, service }) {
+export function endpointSummary({ readyPods, unreadyPods, otherEndpoints, service, isStarting, isCompleted }) {
   if (service.spec.type === "ExternalName") return "external name";
+  if (!readyPods.size && (isStarting || isCompleted)) return isStarting ? "waiting for its pods" : "its pods have completed";
   const parts = [];
   if (readyPods.size) parts.push(count(readyPods.size, "ready pod"));
   if (otherEndpoints) parts.push(count(otherEndpoints, "non-pod endpoint"));

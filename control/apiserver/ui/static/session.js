@@ -3,8 +3,11 @@
 // The URL that `ctl ui` opens ends in "#SECRET". The secret is exchanged once for a ticket and a token. Both stay in the
 // UI's tabs: they are not cookies, so no other site can make this browser use them. The token becomes invalid when the
 // API server restarts, and the ticket is then exchanged for a new one.
+//
+// That token is read-only. While the user allows changes, each write gets a token of its own, which is not stored.
 
 const KEY = "knarr-session";
+const READ_ONLY_SESSION = "/ui/session?readOnly=true";
 const BEARER = "base64url.bearer.authorization.k8s.io.";
 
 /** Notified when the session has ended: `addEventListener("ended", ...)`. */
@@ -14,6 +17,7 @@ const TABS_MS = 3000;
 
 let signedIn = null; // {token, ticket, user, engine, namespace}
 let renewal = null;
+let areChangesAllowed = false;
 
 /** The server refused a request. */
 export class ApiError extends Error {
@@ -34,7 +38,7 @@ export async function signIn() {
   if (secret && !secret.startsWith("/") && secret !== "main") {
     history.replaceState(null, "", location.pathname); // out of the address bar and the history
     const options = new URLSearchParams(rest.join("&"));
-    const response = await fetchChecked("/ui/session", { method: "POST", body: secret, headers: { "Knarr-Engine-Proof": options.get("engine") ?? "" } });
+    const response = await fetchChecked(READ_ONLY_SESSION, { method: "POST", body: secret, headers: { "Knarr-Engine-Proof": options.get("engine") ?? "" } });
     storeSession({ ...(await response.json()), namespace: options.get("namespace") ?? "" });
   } else {
     storeSession(loadSession() ?? (await fromOtherTabs(tabs)));
@@ -59,7 +63,7 @@ function fromOtherTabs(tabs) {
 
 /** Get a new token for the ticket, once for all requests that wait for it. Throws ApiError, NetworkError. */
 function renew() {
-  renewal ??= fetchChecked("/ui/session", { method: "POST", body: signedIn.ticket })
+  renewal ??= fetchChecked(READ_ONLY_SESSION, { method: "POST", body: signedIn.ticket })
     .then((response) => response.json())
     .then(({ token }) => signedIn && storeSession({ ...signedIn, token }))
     .finally(() => (renewal = null));
@@ -106,9 +110,19 @@ async function fetchChecked(path, options) {
   throw new ApiError(response.status, status.message ?? `The cluster responded with status ${response.status}.`);
 }
 
+/** Let this tab change the cluster, or stop that. */
+export function allowChanges(isAllowed) {
+  areChangesAllowed = isAllowed;
+}
+
+async function writeToken() {
+  return (await (await fetchChecked("/ui/session", { method: "POST", body: signedIn.ticket })).json()).token;
+}
+
 /** A request to the cluster. Throws ApiError, NetworkError. */
 export async function request(path, { headers = {}, ...options } = {}) {
-  const send = () => fetchChecked(path, { ...options, headers: { ...headers, Authorization: `Bearer ${signedIn?.token}` } });
+  const mayWrite = options.method && areChangesAllowed && signedIn;
+  const send = async () => fetchChecked(path, { ...options, headers: { ...headers, Authorization: `Bearer ${mayWrite ? await writeToken() : signedIn?.token}` } });
   try {
     return await send().catch((err) => (err.code === 401 && signedIn ? renew().then(send) : Promise.reject(err)));
   } catch (err) {

@@ -15,6 +15,7 @@ export const HEALTH = {
 };
 
 const READY_TIMEOUT_S = 60; // for a running container to become ready
+const REACTION_S = 10; // for the scheduler to decide
 // The constants of control/api/pods/crash_loops.py, which explains them.
 const STABLE_S = 10;
 const BACKOFF_RESET_S = 600;
@@ -42,8 +43,9 @@ const WAITING_REASONS = {
 export function stateOf(pod, node) {
   const { status = {}, metadata, spec } = pod;
   const containers = [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
-  if (status.phase === "Succeeded") return { health: "completed", summary: "The pod has completed successfully." };
-  if (status.phase === "Failed") return failedState(pod, containers);
+  if (status.phase === "Succeeded" || isKeptCompleted(pod)) return { health: "completed", summary: "The pod has completed successfully." };
+  // A deleted pod whose program ignores SIGTERM is killed, and so ends in the phase Failed.
+  if (status.phase === "Failed" && !metadata.deletionTimestamp) return failedState(pod, containers);
   if (node && !node.ready) {
     const summary = `Node ${node.name} is not ready, so the state of the pod is unknown.`;
     return { health: "unreachable", summary, next: "Pods with a controller are replaced on another node after a while." };
@@ -67,6 +69,12 @@ export function stateOf(pod, node) {
     return { health, summary, container: unready, next: "Check its readiness probe. The events below show why it fails." };
   }
   return { health: "starting", summary: `The pod is starting on ${spec.nodeName}.`, detail: condition(pod, "Ready")?.message };
+}
+
+/** A one-off task of `ctl dev`, as in control/insight/one_shots.py. */
+function isKeptCompleted({ metadata, spec, status }) {
+  if (metadata.annotations?.["knarr.dev/keep-completed"] !== "true" || spec.containers.some(({ ports, readinessProbe }) => ports?.length || readinessProbe)) return false;
+  return Boolean(status?.containerStatuses?.every(({ state }) => state?.terminated?.exitCode === 0));
 }
 
 const age = (time) => (now() - Date.parse(time)) / 1000;
@@ -141,7 +149,7 @@ const PLURAL = { has: "have", is: "are" };
 
 function pendingState(pod) {
   const scheduled = condition(pod, "PodScheduled");
-  if (!scheduled?.message) return { health: "pending", summary: "The pod is waiting to be scheduled." };
+  if (!scheduled?.message) return { health: age(pod.metadata.creationTimestamp) < REACTION_S ? "starting" : "pending", summary: "The pod is waiting to be scheduled." };
   return { health: "pending", detail: scheduled.message, ...explainUnschedulable(scheduled.message) };
 }
 

@@ -38,8 +38,9 @@ export function rowHealth(columns, cells) {
 }
 
 /** The health of a service's entry in the model. */
-export function serviceHealth({ readyPods, unreadyPods, otherEndpoints, service }) {
-  if (readyPods.size || otherEndpoints) return unreadyPods.size ? "pending" : "ready";
+export function serviceHealth({ readyPods, unreadyPods, otherEndpoints, service, isStarting, isCompleted }) {
+  if (readyPods.size || otherEndpoints) return unreadyPods.size && !isStarting ? "pending" : "ready";
+  if (isStarting || isCompleted) return isStarting ? "starting" : "completed";
   if (service.metadata.namespace === "default" && service.metadata.name === "kubernetes") return "completed"; // the HTTP API is off
   return service.spec.type === "ExternalName" || isBuiltIn(service) ? "ready" : "failing";
 }

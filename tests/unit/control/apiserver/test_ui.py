@@ -136,6 +136,14 @@ async def test_a_browser_signs_in_once_and_has_its_users_permissions(client: Cli
         assert status == 200 and json.loads(pods)["kind"] == "PodList"
         await _check_watch(http, token, json.loads(pods)["metadata"]["resourceVersion"])
 
+        reader = json.loads((await send("POST", "/ui/session?readOnly=true", json.loads(body)["ticket"]))[1])["token"]
+        settings = "/api/v1/namespaces/default/configmaps/settings"
+        for method in ("POST", "PUT", "PATCH", "DELETE"):
+            status, text = await send(method, settings, "{}", Authorization=f"Bearer {reader}")
+            assert status == 403 and "Allow changes" in text
+        assert (await send("DELETE", settings, Authorization=f"bearer  {reader}"))[0] == 401
+        assert (await send("GET", settings, Authorization=f"Bearer {reader}"))[0] == 200
+
         assert (await send("DELETE", "/ui/session", Authorization=f"Bearer {token}"))[0] == 204
         assert (await send("GET", PODS, Authorization=f"Bearer {token}"))[0] == 401
 

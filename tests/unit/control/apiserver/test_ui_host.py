@@ -125,6 +125,7 @@ async def test_containers_need_a_proof_of_engine_access(
         status, containers = await send("containers", session)
         assert status == 200 and '"project": "shop"' in containers and "open-sesame" not in containers
         assert await send(f"containers/{ID}/log", session) == (200, "one\n<b>\n")
+        assert (await send(f"containers/{ID}/log?since=yesterday", session))[0] == 400
         assert (await send(f"containers/{ID}/json", session))[0] == 404
         assert (await send("containers", session, "POST"))[0] >= 400
         assert engine_requests == ["GET /containers/json", f"GET /containers/{ID}/logs"]

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from control.apiserver import ui
+from ctl.dev.status import ServiceStatus, to_document
+from ctl.projects.watch.builder import Build
 from tests.support import crash_loops
 
 NODE = shutil.which("node")
@@ -186,6 +188,7 @@ def test_a_chart_is_scaled_to_its_data_and_to_marks_near_it() -> None:
 
 def test_the_status_of_a_project_is_not_trusted() -> None:
     service = {"name": {}, "state": "constructor", "builtAt": "x", "pods": ["a/web-1", "../../x", 7]}
+    service |= {"containers": [{"id": "../json"}, None], "workload": 1, "buildLog": [], "buildErrorLine": "x"}
     service["urls"] = ["javascript:alert(1)", "http://127.0.0.1:8080", "127.0.0.1:5432", None]
     statuses = [json.dumps({"version": 1, "services": [service, None, 3]}), "{", "null", '{"version": 2}']
     calls = (["readProject", {"metadata": {}, "data": {"status": status}}] for status in statuses)
@@ -199,6 +202,34 @@ def test_the_status_of_a_project_is_not_trusted() -> None:
         "buildSeconds": 0,
         "error": "",
         "links": ["http://127.0.0.1:8080"],
-        "addresses": ["javascript:alert(1)", "127.0.0.1:5432"],
+        "url": "http://127.0.0.1:8080",
+        "workload": None,
+        "containers": [],
+        "canRebuild": False,
+        "buildFailed": False,
+        "buildLog": "",
+        "buildErrorLine": -1,
         "pods": [{"namespace": "a", "name": "web-1"}],
     }
+
+
+def test_the_headline_reports_what_ctl_dev_has_written() -> None:
+    build = Build(error="no compiler", log="Step 1\nerror: no compiler\n")
+    services = [ServiceStatus("api", "building"), ServiceStatus("db", "starting", error="waiting for api")]
+    status = to_document({"name": "shop"}, "", [*services, ServiceStatus("web", "failed", build=build, has_build=True)])
+    projects = call_js(["readProject", {"metadata": {}, "data": {"status": status}}], module="devstatus.js")
+    [phrases] = call_js(["projectHeadline", projects], module="devstatus.js")
+    assert [phrase["text"] for phrase in phrases] == ["The build of web failed.", "Building api …"]
+    assert phrases[0]["service"]["buildErrorLine"] == 1 and phrases[0]["service"]["canRebuild"]
+
+
+def test_a_replaced_pod_and_a_completed_task_are_not_failing() -> None:
+    def exited(phase: str, code: int, **metadata: Any) -> list[Any]:
+        spec = {"nodeName": "a", "restartPolicy": "Always", "containers": [{"name": "main"}]}
+        status = {"phase": phase, "containerStatuses": [{"name": "main", "state": {"terminated": {"exitCode": code}}}]}
+        return ["stateOf", {"metadata": metadata, "spec": spec, "status": status}]
+
+    kept = {"annotations": {"knarr.dev/keep-completed": "true"}}
+    replaced = exited("Failed", 137, deletionTimestamp="2027-01-15T08:00:00Z")
+    states = call_js(replaced, exited("Failed", 137), exited("Running", 0, **kept), exited("Running", 1, **kept))
+    assert [state["health"] for state in states] == ["terminating", "failing", "completed", "failing"]

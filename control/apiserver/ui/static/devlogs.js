@@ -1,0 +1,90 @@
+// One log for each service of `ctl dev`, across restarts and rebuilds.
+//
+// A log is deleted with its pod or container. So the lines are collected while the UI is open, also for the services
+// that are not shown: at each change of a service, and every few seconds.
+
+import { readContainerLog, readLog } from "./log.js";
+import { LogBuffer } from "./logbuffer.js";
+import { hasEngineAccess } from "./session.js";
+
+const SHOWN_MS = 700;
+const BACKGROUND_MS = 9000;
+const MAX_REPLICAS = 10;
+const MAX_SERVICES = 100;
+
+const logs = new Map(); // by project and service
+
+class ServiceLog extends LogBuffer {
+  #pods = new Set(); // the uids of its pods, including those of earlier builds that are still stopping
+  #containers = new Map(); // the names of its containers by ID, likewise
+  #sources = [];
+  #state = "";
+  #readAt = -Infinity;
+  #reading = null;
+
+  /** Find the sources of a service among all `pods`. */
+  follow(service, pods) {
+    const isListed = (metadata) => service.pods.some(({ namespace, name }) => metadata.name === name && metadata.namespace === namespace);
+    const own = pods.filter(({ metadata }) => this.#pods.has(metadata.uid) || isListed(metadata)).slice(-MAX_REPLICAS);
+    this.#pods = new Set(own.map(({ metadata }) => metadata.uid));
+    for (const { id, name } of hasEngineAccess() ? service.containers.slice(0, MAX_REPLICAS) : []) this.#containers.set(id, name);
+    this.#sources = [...own.flatMap((pod) => podSources(service, pod)), ...[...this.#containers].map(([id, name]) => this.#containerSource(service, id, name))];
+    const state = JSON.stringify([service.state, service.builtAt, service.containers, own.map(({ metadata }) => metadata.resourceVersion)]);
+    if (state !== this.#state) this.#readAt = -Infinity;
+    this.#state = state;
+  }
+
+  #containerSource(service, id, name) {
+    const forgetIfRemoved = (err) => (err.code === 404 && this.#containers.delete(id) ? [] : Promise.reject(err));
+    const read = (after) => readContainerLog(id, after).catch(forgetIfRemoved);
+    return { key: id, label: labelOf(service, service.containers, name), title: name, opening: `container ${name} (${id.slice(0, 12)})`, read };
+  }
+
+  /** Read the new lines, unless that was done recently. */
+  refresh(maxAgeMs = SHOWN_MS) {
+    if (!this.#reading && performance.now() - this.#readAt >= maxAgeMs) {
+      this.#readAt = performance.now();
+      this.#reading = this.read(this.#sources).finally(() => (this.#reading = null));
+    }
+    return this.#reading;
+  }
+}
+
+/** The prefix of a line: the service's name, with the end of the replica's name if there are several. */
+const labelOf = (service, replicas, name) => (replicas.length > 1 ? `${service.name}-${name.split("-").at(-1)}` : service.name);
+
+/** The node keeps the last two runs of each container. */
+function podSources(service, pod) {
+  const { metadata, spec, status } = pod;
+  return [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])].flatMap(({ name, state = {}, lastState, restartCount = 0 }) => {
+    const source = (run, previous) => ({
+      key: `${metadata.uid}/${name}`,
+      run,
+      label: labelOf(service, service.pods, metadata.name) + (name === spec.containers[0].name ? "" : `/${name}`),
+      title: metadata.name,
+      opening: `pod ${metadata.name}${run ? `, restart ${run}` : ""}`,
+      isFinal: previous,
+      read: (after) => readLog(pod, name, { previous, after, at: null }),
+    });
+    if (state.waiting) return lastState?.terminated ? [source(restartCount, false)] : [];
+    return [...(restartCount ? [source(restartCount - 1, true)] : []), source(restartCount, false)];
+  });
+}
+
+/** The log of a service. It outlives a restart of `ctl dev`. */
+export function logOf(project, service) {
+  const key = JSON.stringify([project.namespace, project.configMap, service.name]);
+  if (!logs.has(key)) logs.set(key, new ServiceLog());
+  if (logs.size > 2 * MAX_SERVICES) logs.delete(logs.keys().next().value);
+  return logs.get(key);
+}
+
+/** Keep the logs of all services up to date. */
+export function collectLogs(projects, pods) {
+  const services = projects.flatMap((project) => project.services.map((service) => [project, service]));
+  for (const [project, service] of services.slice(0, MAX_SERVICES)) {
+    const log = logOf(project, service);
+    log.follow(service, pods);
+    log.refresh(BACKGROUND_MS);
+  }
+}
