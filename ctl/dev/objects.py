@@ -192,18 +192,21 @@ class Objects:
                 await self._free_allocations(live, others)
         for document in documents:
             key = key_of(document)
-            if not self.owns(live := await self.find(document)):
-                continue
-            if live.metadata.HasField("deletionTimestamp"):
-                await self._wait_until_gone(live, key)
-            elif document != deployed.get(key) or document != attempted.get(key, document):
-                last = attempted.get(key) or deployed.get(key) or last_applied(live)
-                await self._make_way_for(document, live, last, is_overlooked=last != deployed.get(key))
+            if key in attempted or key not in deployed:
+                await self._make_way_for(document, attempted.get(key), is_overlooked=True)
+            if key in deployed:
+                await self._make_way_for(document, deployed[key], is_overlooked=False)
 
-    async def _make_way_for(self, document: Data, live: Any, last: Data, is_overlooked: bool) -> None:
+    async def _make_way_for(self, document: Data, last: Data | None, is_overlooked: bool) -> None:
         key = key_of(document)
+        if not self.owns(live := await self.find(document)):
+            return
+        if live.metadata.HasField("deletionTimestamp"):
+            return await self._wait_until_gone(live, key)
+        if document == last and not is_overlooked:
+            return
         if not self._is_recreated(live, from_json(document, unknown=[])):
-            patch, patch_type = patch_between(last, document, live)
+            patch, patch_type = patch_between(last or last_applied(live), document, live)
             # helm compares a custom resource only with its own last manifest, and all others with the live object too.
             is_needed = is_overlooked and (by_message(live).custom or patch != patch_between({}, document, live)[0])
             try:

@@ -96,7 +96,7 @@ def test_any_edits_and_failures_end_like_a_fresh_installation(chart, seed):
     for fails in True, False, True, True, False, False:
         documents = [document for kind in kinds for document in random_objects(rng, kind)]
         error = chart.install(documents + [workload("Deployment", "bad", replicas=-1)] * fails)
-        assert '"bad" is invalid' in error if fails else not error
+        assert '"bad" is invalid' in error if fails else not error, error
     edited = chart.contents()
     chart.take_down()
     assert run_blocking(chart.state()) == {}

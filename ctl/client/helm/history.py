@@ -14,6 +14,7 @@ import zlib
 from base64 import b64decode, b64encode
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any
 
 from control.api.meta import ApiObject
@@ -78,13 +79,13 @@ class History:
         return next((item for item in self.revisions[::-1] if status_of(item) in ("deployed", "superseded")), None)
 
     @property
-    def failed(self) -> Secret | None:
-        """The last revision, if it has failed or was interrupted."""
-        return next((item for item in self.revisions[-1:] if status_of(item).startswith(("failed", "pending"))), None)
+    def failed(self) -> list[Secret]:
+        """The revisions at the end that have failed or were interrupted, oldest first."""
+        return [*takewhile(lambda item: status_of(item).startswith(("failed", "pending")), self.revisions[::-1])][::-1]
 
     async def unlock(self) -> None:
         """Record a pending revision as failed. The helm process that created it must have exited."""
-        if (revision := self.failed) and status_of(revision) != "failed":
+        for revision in (item for item in self.failed if status_of(item) != "failed"):
             record = record_of(revision)
             record["info"] |= {"status": "failed", "description": "Interrupted"}
             await self.rewrite(revision, record)

@@ -11,14 +11,13 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Any
 
-from control.api.codec import to_yaml
 from control.api.meta import condition_is
 from control.client import Client
 from control.commands.apply import LAST_APPLIED
 from ctl.client.helm.history import History, is_revision, record_of, release_of, status_of
 from ctl.client.helm.program import run_helm
 from ctl.client.objects.charts import DELETE_POLICY, HOOK, INSTALL_EVENTS, Release, hook_events
-from ctl.dev.helm.rendered import deploy_arguments, objects_of, render, write_chart
+from ctl.dev.helm.rendered import deploy_arguments, objects_of, render, to_yaml, write_chart
 from ctl.dev.objects import CLAIM, RESOURCE_POLICY, SHARED_KINDS, Objects, is_kept, key_of_object
 from ctl.dev.workloads import CHART, PROJECT, Key, add_metadata, key_of
 from ctl.lib.errors import CtlError, fail

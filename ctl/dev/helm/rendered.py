@@ -8,7 +8,8 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from control.api.codec import to_yaml
+import yaml
+
 from ctl.client.helm.history import HISTORY_MAX, Record
 from ctl.client.helm.program import helm_version, run_helm
 from ctl.client.objects.charts import CHART_FILE, Release, in_namespace, parse_objects
@@ -17,6 +18,24 @@ from ctl.projects.compose.schema import Data
 
 HOOK_TIMEOUT = "1h"
 """A hook's state is reported while it runs, and the next change interrupts it."""
+
+
+_WORD = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z][\w./:-]*", re.IGNORECASE | re.ASCII)
+
+
+class _Dumper(yaml.SafeDumper):
+    """Quotes every string but a plain word. Go reads more words as other types, and helm trims a block at the end."""
+
+
+_Dumper.add_representer(
+    str,
+    lambda dumper, text: dumper.represent_scalar("tag:yaml.org,2002:str", text, "" if _WORD.fullmatch(text) else '"'),
+)
+
+
+def to_yaml(data: Data) -> str:
+    """YAML text that helm reads as the same data."""
+    return str(yaml.dump(data, Dumper=_Dumper, sort_keys=False, width=1 << 30))
 
 
 def render(release: Release, is_upgrade: bool) -> Record:
@@ -43,9 +62,7 @@ def write_chart(directory: Path, record: Record, documents: Sequence[Data]) -> N
         "chart/templates/NOTES.txt": _literal(record["info"].get("notes", "")),
     }
     for number, document in enumerate(documents):
-        # helm trims each document, so without the comment a text at its end would lose its line breaks.
-        text = re.sub(r"(?m)^\.\.\.\n\Z", "", to_yaml(document)) + "# Prepared by ctl dev\n"
-        files[f"chart/templates/{number:04}.yaml"] = _literal(text)
+        files[f"chart/templates/{number:04}.yaml"] = _literal(to_yaml(document))
     (directory / "chart/templates").mkdir(parents=True)
     for name, text in files.items():
         (directory / name).write_text(text, encoding="utf-8")

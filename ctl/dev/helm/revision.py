@@ -67,7 +67,9 @@ async def prepare_revision(client: Client, objects: Objects, request: Request, e
     workloads, hooks = _prepare_workloads(documents, request, is_upgrade)
     documents = await _apply_policies(objects, documents, history)
     deployed = _without_hooks(record_of(history.deployed)) if history.deployed else {}
-    attempted = _attempted(record_of(history.failed), is_upgrade) if history.failed else {}
+    attempted: dict[Key, Data] = {}
+    for failed in history.failed:
+        attempted |= _attempted(record_of(failed), is_upgrade)
     await objects.make_way([item for item in documents if not hook_events(item)], deployed, attempted)
     documents += [item for key, item in (deployed | attempted).items() if key in request.skipped]
     if history.deployed:

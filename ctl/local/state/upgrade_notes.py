@@ -154,6 +154,11 @@ NOTES = (
         _has_cluster,
         "if its files are missing, empty or damaged, ctl no longer uses the local administrator: correct or unset it",
     ),
+    Note(
+        "Helm installs charts",
+        _has_cluster,
+        "'ctl dev' and the pytest fixture run install hooks only once: add pre-upgrade or post-upgrade to a migration",
+    ),
 )
 
 
