@@ -51,7 +51,7 @@ def _health(container: Inspected) -> str:
 
 def _listens(container: Inspected, port: int) -> bool:
     public = (number for address, number in container.sockets or () if not re.match(r"127\.|::1$", address))
-    return container.sockets is None or port in public
+    return container.uptime_s >= FIRST_RUN_S if container.sockets is None else port in public
 
 
 @dataclass
@@ -106,7 +106,7 @@ class Reporter:
         with suppress(DaemonError):  # a container was removed meanwhile
             service.containers = [why.inspect(self._client, container.id) for container in containers]
             states = [*map(state_of, service.containers)]
-            state = min(states, key=_WORST_FIRST.index, default="completed")
+            state = next(state for state in _WORST_FIRST if state in states or state == "completed")
             if replicas and not containers:
                 self.fail(name, "Its container was removed. Restart the service, or 'ctl dev'.")
             elif state == "failed":

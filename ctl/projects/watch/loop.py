@@ -110,7 +110,7 @@ class Loop:
         self._unbuilt: set[str] = set()
         """The services whose images have not been built since the last load."""
         self._undeployed: set[str] = set()
-        self._deferred: list[Change] = []
+        self._deferred: dict[str, list[Change]] = {}
         self._sync_errors: dict[str, str] = {}
         self._poll_error = ""
 
@@ -238,9 +238,9 @@ class Loop:
             [name for name, own in by_service.items() if name in stuck or any(c.rule.action == "rebuild" for c in own)]
         )
         for name, own in by_service.items():
-            own = [change for change in own if change.rule.action != "rebuild"]
-            if self._defers_syncs(name):
-                self._deferred += own
+            own = self._deferred.pop(name, []) + [change for change in own if change.rule.action != "rebuild"]
+            if own and self._defers_syncs(name):
+                self._deferred[name] = own
                 continue
             for change in own:
                 if change.rule.target:
@@ -251,7 +251,7 @@ class Loop:
                     self._sync(name, own)
 
     def _defers_syncs(self, name: str) -> bool:
-        return name in self.builder.running or name in self._undeployed
+        return name in self.builder.running or name in self._undeployed - self.builder.queued
 
     def _report_sync_failure(self, name: str, text: str) -> None:
         self._sync_errors[name] = text
@@ -297,10 +297,8 @@ class Loop:
             self.builder.start(self.extension)
             if not self.error:
                 self._deploy()
-        due = [change for change in self._deferred if not self._defers_syncs(change.rule.service)]
-        if due:
-            self._deferred = [change for change in self._deferred if self._defers_syncs(change.rule.service)]
-            self._handle(due)
+        for name in [name for name in self._deferred if not self._defers_syncs(name)]:
+            self._handle(self._deferred.pop(name))
 
     def _find_held(self) -> dict[str, str]:
         """The services that cannot be deployed yet, each with the service whose build it waits for."""
