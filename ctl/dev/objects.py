@@ -61,6 +61,8 @@ OTHER_KIND = {"Deployment": Job, "Job": Deployment}
 PART_OF = "app.kubernetes.io/part-of"
 RESOURCE_POLICY = "helm.sh/resource-policy"
 """Charts keep the password of a database as long as its claim with this annotation."""
+DELETION_ORDER = {"Ingress": 0, "HTTPRoute": 0, "GRPCRoute": 0, "Service": 1, "ConfigMap": 3, "Secret": 3, CLAIM: 3}
+"""An object is deleted before those that it refers to, so that none is left dangling. Other kinds have the rank 2."""
 DELETION_S = 120
 WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
 WEBHOOK_FAILURES = ("failed calling webhook", "conversion webhook for")
@@ -265,7 +267,7 @@ class Objects:
             await uninstall(found)
             left = [obj for obj in await self.own_objects() if not obj.metadata.ownerReferences]  # such as its hooks
             found = [*{key_of_object(obj): obj for obj in (*found, *left)}.values()]
-        for obj in found:
+        for obj in sorted(found, key=lambda obj: DELETION_ORDER.get(key_of_object(obj).kind, 2)):
             await (self._delete(obj) if is_revision(obj) else self.delete_if_owned(obj, with_claims))
         return bool(found)
 
