@@ -98,7 +98,7 @@ def started(project: Directory, command: str) -> Iterator[Path]:
     if command == "dev":
         try:
             project.sh("ctl up")
-            with project.running(f"ctl dev -n {project.path.name}") as output:
+            with project.running(f"ctl dev -n {project.path.name} --run-on pods") as output:
                 output.expect(r"deployment/seed has completed")
                 yield output.path
         finally:
