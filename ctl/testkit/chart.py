@@ -8,8 +8,8 @@ import json
 import os
 import sys
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Collection, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,16 +18,19 @@ from control.api.kinds import by_kind, by_message
 from control.client import Client, errors
 from ctl.client.context import Context
 from ctl.client.helm.history import HISTORY_MAX, History, record_of, release_of
-from ctl.client.helm.program import TIMEOUT_S, HelmError, helm_version, run_helm
+from ctl.client.helm.program import TIMEOUT_S, Helm, helm_version
 from ctl.client.objects import charts
 from ctl.client.objects.charts import Document, Release
 from ctl.client.objects.deletion import wait_until_gone
 from ctl.client.objects.targets import Target
 from ctl.dev.workloads import containers_of, template_of
-from ctl.lib.errors import fail, report
+from ctl.lib.errors import CtlError, fail, report
 from ctl.projects.watch.images import Images
 from ctl.testkit.pull_policy import apply_arguments
+from ctl.verbs.read.readiness import Progress, check_target
 from knarr.rpc.blocking_client import run_blocking
+
+POLL_S = 0.5
 
 
 async def deploy(client: Client, release: Release, preview: charts.Preview, timeout_s: float) -> list[Document]:
@@ -37,18 +40,34 @@ async def deploy(client: Client, release: Release, preview: charts.Preview, time
     charts.wait_until_established(client, definitions)
     await client.learn()
     history = await History.read(client, release.namespace, release.name)
-    await _prepare(history, charts.in_namespace(previews, release.namespace))
+    previews = charts.in_namespace(previews, release.namespace)
+    await _prepare(history, previews)
     args = ["upgrade", "--install", "--skip-crds", "--reset-values", f"--history-max={HISTORY_MAX}"]
     args += ["--force-conflicts"] if helm_version() >= (4, 0) else []  # the test may have scaled a workload
+    hooks = [item for item in previews if charts.hook_events(item) and item["kind"] in ("Job", "Pod")]
+    earlier = await _find_all(client, hooks)
     try:
-        run_helm([*args, f"--timeout={timeout_s:f}s", *release.arguments()], release.kubeconfig, timeout_s + TIMEOUT_S)
-    except HelmError as err:
+        with closing(Helm([*args, f"--timeout={timeout_s:f}s", *release.arguments()], release.kubeconfig)) as helm:
+            await _follow_hooks(client, helm, hooks, {obj.metadata.uid for obj in earlier})
+            helm.result()
+    except CtlError as err:
         fail(f"cannot deploy the Helm release {release.name}: {err}")
     await client.learn()
     history = await History.read(client, release.namespace, release.name)
     deployed = [*definitions, *charts.parse_objects(record_of(history.revisions[-1]).get("manifest", ""))]
-    found = [await _find(client, item) for item in charts.in_namespace(deployed, release.namespace)]
-    return [to_json(obj) for obj in found if obj is not None]
+    return [*map(to_json, await _find_all(client, charts.in_namespace(deployed, release.namespace)))]
+
+
+async def _follow_hooks(client: Client, helm: Helm, hooks: Sequence[Document], old_uids: Collection[str]) -> None:
+    """Wait for helm. Raises CtlError with the cause as soon as a hook cannot complete, which helm would not notice."""
+    progress, has_exited = Progress(time.monotonic()), False
+    while not has_exited:
+        has_exited, verdicts = helm.wait(POLL_S), {}
+        for obj in await _find_all(client, hooks):
+            if obj.metadata.uid not in old_uids:
+                target = Target(by_message(obj), obj.metadata.name, obj.metadata.namespace)
+                verdicts[f"the hook {target.kind.singular}/{target.name}"] = await check_target(client, target)
+        progress.observe(verdicts, time.monotonic())
 
 
 async def _prepare(history: History, previews: Sequence[Document]) -> None:
@@ -83,6 +102,10 @@ async def _find(client: Client, document: Document) -> Any:
     with suppress(errors.NotFound):
         return await client.get(*_address(document)) if document["metadata"].get("name") else None
     return None
+
+
+async def _find_all(client: Client, documents: Sequence[Document]) -> list[Any]:
+    return [obj for document in documents if (obj := await _find(client, document)) is not None]
 
 
 def _local_images(store: Images, documents: list[Document]) -> list[str]:

@@ -50,7 +50,7 @@ class Chart(Project):
         super().__init__(client, directory, kit.namespace)
         self.kit = kit
 
-    def install(self, documents, name="", plain=()):
+    def install(self, documents, name="", plain=(), meanwhile=lambda: None):
         """Deploy the chart beside ``plain`` objects, and return the error, if any."""
         write(self.directory, {"templates/all.yaml": documents})
         selection, release = (
@@ -67,6 +67,7 @@ class Chart(Project):
         releases.request({}, ())
 
         def is_done():
+            meanwhile()
             errors.extend(releases.poll(is_building=False))
             return errors or releases.is_deployed
 
@@ -135,6 +136,29 @@ def test_data_outlives_a_repeated_installation_and_an_upgrade_by_hand(chart):
     assert "deletionTimestamp" not in chart.kit.get("pvc/rows")["metadata"]
 
 
+@mainly_with(4)
+def test_a_release_is_tried_again_until_a_webhook_responds(chart, capsys):
+    webhook = {
+        "name": "check.example.test",
+        "clientConfig": {"url": f"https://127.0.0.1:{free_port()}"},
+        "rules": [
+            {"apiGroups": ["apps"], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["deployments"]}
+        ],
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": chart.namespace}},
+        "admissionReviewVersions": ["v1"],
+        "sideEffects": "None",
+    }
+    kind = "ValidatingWebhookConfiguration"
+    chart.kit.apply(manifest(kind, chart.namespace, "admissionregistration.k8s.io/v1", webhooks=[webhook]))
+
+    def remove_webhook():
+        if "is postponed" in capsys.readouterr().err:
+            chart.kit.delete(f"{kind}/{chart.namespace}")
+
+    assert not chart.install([workload("Deployment", "web", replicas=0)], meanwhile=remove_webhook)
+    assert chart.kit.get("deployments") and not chart.kit.get(kind)
+
+
 @pytest.mark.long
 @BOTH_VERSIONS
 def test_the_history_is_bounded(chart):
@@ -167,6 +191,15 @@ def test_the_fixture_installs_and_upgrades_a_release(cluster, helm, tmp_path):
         assert stored["Note"]["spec"] == {"a": 1, "b": 1} and stored["Secret"]["data"] == password
         assert json.loads(run_helm(["list", "--output=json"], first.kubeconfig))[0]["revision"] == "2"
         assert {obj["kind"] for obj in second.apply(directory, wait=False)} == {*stored}
+
+
+@mainly_with(4)
+def test_the_fixture_fails_early_with_the_cause_if_a_hook_cannot_start(chart):
+    job = hook("pre-install")
+    job["spec"]["template"]["spec"]["nodeSelector"] = {"disk": "missing"}
+    write(chart.directory, {"templates/a.yaml": [job]})
+    with pytest.raises(CtlError, match=r"the hook job/migrate is not ready: .*selector"):
+        chart.kit.apply(chart.directory)
 
 
 @BOTH_VERSIONS

@@ -137,7 +137,9 @@ def test_an_install_and_an_upgrade_recover_from_sigkill(shop: Shop) -> None:
     for operation, outcome in ("install", "installed"), ("upgrade", "upgraded"):
         stuck = hook(operation, f"post-{operation}", "time.sleep(999)", "hook-succeeded")
         shop.template("app", stuck, manifest("ConfigMap", "a", data={"old": "1"}), manifest("ConfigMap", "b"))
-        with subprocess.Popen([*shop.host.as_user, "env", f"--chdir={shop.path}", *shop.dev.split()]) as process:
+        with subprocess.Popen(
+            [*shop.host.as_user, "env", f"--chdir={shop.path}", f"TMPDIR={shop.host.home}", *shop.dev.split()]
+        ) as process:
             try:
                 until(lambda name=operation: shop.get(f"job/{name}"), "the hook", TIMEOUT_S)
             finally:
@@ -230,3 +232,31 @@ def test_a_change_interrupts_a_stuck_hook_and_a_sync_needs_no_upgrade(shop: Shop
         output.expect("error: helm cannot render chart: .*broken.yaml")
     assert shop.history() == ["deployed"]
     assert re.search("(?s)cannot uninstall.*farewell.*deployment/web deleted", shop.sh(f"{shop.dev} --down"))
+
+
+@pytest.mark.long
+@BOTH_VERSIONS
+def test_a_remote_chart_is_installed_in_its_namespace_although_another_release_fails(shop: Shop) -> None:
+    shop.template("app", workload("web", image="{{ .Values.image }}"))
+    shop.helm(f"package chart --destination {shop.host.home}")
+    shop.helm(f"repo index {shop.host.home}")
+    shop.template("app", workload("bad", replicas=-1))
+    remote = {
+        "remoteChart": "shop",
+        "repo": "http://127.0.0.1:8765",
+        "version": "1.2.3",
+        "setValues": {"image": "shop"},
+    }
+    both = [{"name": "shop", "chartPath": "chart"}, {"name": "remote", "namespace": shop.namespace, **remote}]
+    config = {"build": {"artifacts": [{"image": "shop"}]}, "deploy": {"helm": {"releases": both}}}
+    shop.save("skaffold.yaml", json.dumps({"apiVersion": "skaffold/v4beta11", "kind": "Config", **config}))
+    shop.dev = "ctl dev"
+    server = ["python3", "-m", "http.server", "-b", "127.0.0.1", "-d", shop.host.home, "8765"]
+    with subprocess.Popen([*shop.host.as_user, *server]) as process:
+        try:
+            shop.expect_page("127.0.0.1:8765/index.yaml", "shop")
+            with shop.running(shop.dev) as output:
+                output.expect(f"(?s){FAILED}.*Helm release remote installed.*deployment/web is ready")
+        finally:
+            process.kill()
+    assert shop.helm("list --short") == "remote\n"

@@ -111,7 +111,7 @@ async def wait_until_ready(client: Client, targets: Sequence[Target], timeout_s:
     started = time.monotonic()
     tracker = Progress(started)
     while True:
-        verdicts = await asyncio.gather(*(_check(client, target) for target in targets))
+        verdicts = await asyncio.gather(*(check_target(client, target) for target in targets))
         now = time.monotonic()
         if not (pending := tracker.observe(dict(zip(names, verdicts, strict=True)), now)):
             return
@@ -125,7 +125,8 @@ def _describe(pending: Mapping[str, Verdict]) -> str:
     return "\n".join(f"{name} is not ready: {verdict.reason}" for name, verdict in worst_first)
 
 
-async def _check(client: Client, target: Target) -> Verdict:
+async def check_target(client: Client, target: Target) -> Verdict:
+    """The state of an object, with that of its pods. Raises ApiError."""
     try:
         obj = await client.get(target.kind.message, target.name, target.namespace)
     except errors.NotFound:
