@@ -200,6 +200,9 @@ def _with_artifacts(pipeline: Pipeline, documents: list[Data], releases: list[Re
         if "@" not in image and (name := builders.get(repository_of(image)))
     }
     model = model_of_artifacts(artifacts, config)
+    if artifacts and _images(documents) and not by_image:
+        names = ", ".join(artifact.data["image"] for artifact in artifacts.values())
+        warn(f"no container runs an image that is built ({names}): use the same names in the manifests or values")
     project = Project(object_name(directory.name), directory, [], config.environment, model, {})
     reasons = {name: artifact.source.reason for name, artifact in artifacts.items()}
     return Application(project, documents, False, by_image, releases, reasons, pipeline)

@@ -189,7 +189,9 @@ class SkaffoldSteps(Extension):
         project = self._application.project
         build = (project.services | project.inactive)[name]["build"]
         args = {key: value for key, value in build["args"].items() if value is not None}
-        return read_inputs(Path(build["dockerfile"]), args, build["target"])
+        inputs, context = read_inputs(Path(build["dockerfile"]), args, build["target"]), Path(build["context"])
+        linked = (os.path.relpath(os.path.realpath(context / source), context) for source in inputs.sources)
+        return inputs._replace(sources=tuple({*inputs.sources, *linked}))  # COPY follows a symbolic link
 
     def _classify(self, change: Change, inputs: Inputs | None) -> list[Change]:
         service, context = change.rule.service, change.rule.context

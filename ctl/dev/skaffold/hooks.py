@@ -18,6 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ctl.dev.discovery.files import is_skaffold_file
 from ctl.dev.skaffold.pipeline import Hook
 from ctl.lib.errors import fail
 from ctl.projects.compose.progress import warn
@@ -75,6 +76,8 @@ class HostHooks:
 
     def has_written(self, change: Change) -> bool:
         """Whether a change is the work of a hook, and should be dropped."""
+        if not change.rule.service and is_skaffold_file(change.path):  # it is read before any hook runs
+            return False
         changed_ns, service = _time_of(change), change.rule.service
         for hook, runs in self._runs.copy().items():
             for run in (run for run in runs.copy() if run.started_ns <= changed_ns <= run.ended_ns):

@@ -175,7 +175,7 @@ def _image_values(image: str, strategy: Data) -> dict[str, str]:
 
 def _image_variables(images: Sequence[str]) -> dict[str, str]:
     """Each variable has the image's name as a suffix, and also its number unless it is the first."""
-    variables = {}
+    variables: dict[str, str] = {}
     for number, name in enumerate(images, 1):
         registry, path, tag = _split_image(image := dev_name(name))
         values = {

@@ -91,7 +91,10 @@ _RELEASE = {
     "setFiles": _STRINGS,
     "valuesFiles": [str],
     "dependsOn": [str],
-    "imageStrategy": {"fqn": {}, "helm": {"explicitRegistry": bool}},
+    "imageStrategy": {
+        "fqn": {"property": Ignored("name the value under artifactOverrides")},
+        "helm": {"explicitRegistry": bool},
+    },
     "createNamespace": NoEffect("a missing namespace is always created"),
     "wait": _STATUS,
     "skipTests": NoEffect("only 'helm test' runs tests"),
@@ -189,7 +192,7 @@ def check(value: Any, schema: Any, where: str, findings: Findings) -> Any:
             fail(f"{where} must be true or false")
         return value.value
     expected = schema if isinstance(schema, type) else type(schema)
-    if not isinstance(value, expected):
+    if not issubclass(type(value), expected):
         fail(f"{where} must be a {'string' if expected is str else 'list' if expected is list else 'mapping'}")
     if isinstance(schema, list):
         return [check(item, schema[0], f"{where}[{index}]", findings) for index, item in enumerate(value)]
@@ -201,7 +204,7 @@ def check(value: Any, schema: Any, where: str, findings: Findings) -> Any:
 
 
 def _check_mapping(value: dict[str, Any], schema: dict[str, Any], where: str, findings: Findings) -> dict[str, Any]:
-    result = {}
+    result: dict[str, Any] = {}
     for key, item in value.items():
         path, own = f"{where}{' ' if where.endswith(':') else '.'}{key}", schema.get(key, schema.get(ANY_KEY))
         if own is None:
