@@ -43,9 +43,10 @@ compose = cli.Group(
     The flags below must precede the command. See docs/guides/compose.md for details.
     """,
     {
+        "up": "ctl.compose.up_command:up",
         **{
             name: f"ctl.compose.start_commands:{name}"
-            for name in ("up", "create", "start", "restart", "run", "build", "pull")
+            for name in ("create", "scale", "start", "restart", "run", "build", "pull")
         },
         **{name: f"ctl.compose.stop_commands:{name}" for name in ("down", "stop", "kill", "rm")},
         **{name: f"ctl.compose.inspect_commands:{name}" for name in ("ps", "ls", "logs", "port", "config", "convert")},
@@ -76,7 +77,7 @@ class Session:
         return load(Options(**self.context.of_compose), Path.cwd(), os.environ, self._warn, names, sources)
 
     def existing(self, names: Sequence[str] = ()) -> tuple[str, Project | None, list[Container]]:
-        """The project's name, its files' content, and the containers of ``names`` or of all services.
+        """The project's name, its files' content, and all its containers. Raises CtlError for unknown ``names``.
 
         As in docker compose, ``-p`` without ``-f`` reads no files and uses only the labels.
         """
@@ -88,11 +89,12 @@ class Session:
             for service in names:
                 if all(container.service != service for container in containers):
                     fail(f"no such service: {service}; 'ctl compose -p {name} ps -a' lists the containers")
-        return name, project, [container for container in containers if not names or container.service in names]
+        return name, project, containers
 
     def replicas(self, names: Sequence[str] = ()) -> tuple[Project | None, list[Container]]:
-        """Like ``existing``, without orphans, inactive services and the containers of ``run``."""
+        """The containers of ``names`` or of all services, without orphans, inactive services and those of ``run``."""
         _, project, containers = self.existing(names)
+        containers = of_services(containers, names)
         return project, [c for c in containers if not c.is_one_off and (not project or c.service in project.services)]
 
     def running(self, service: str, index: int) -> Container:
@@ -101,6 +103,11 @@ class Session:
             if container.is_up and index in (0, container.number):
                 return container
         fail(f'service "{service}" is not running' + (f" container #{index}" if index else ""))
+
+
+def of_services(containers: Sequence[Container], names: Sequence[str]) -> list[Container]:
+    """The containers of the services ``names``, or all if there are no names."""
+    return [container for container in containers if not names or container.service in names]
 
 
 def compose_command(name: str, **attributes: Any) -> Callable[[Callable[..., int | None]], cli.Command]:

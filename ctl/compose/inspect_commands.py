@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from ctl.client.docker.container_rows import format_address, row_of
-from ctl.compose.group import INDEX, SERVICES, Session, compose_command
+from ctl.compose.group import INDEX, SERVICES, Session, compose_command, of_services
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import warn_ignored
@@ -42,7 +42,7 @@ def ps(
     services: bool = cli.option("--services", help="Show only the names of the services."),
 ) -> None:
     """List the project's containers."""
-    containers = session.existing(names)[2]
+    containers = of_services(session.existing(names)[2], names)
     selected = [c for c in containers if (c.summary["State"] in states if states else every or c.is_up)]
     if quiet or services:
         warn_ignored("with --quiet or --services", {"--format": form})

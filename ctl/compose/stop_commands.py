@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from ctl.client.docker.prompts import confirm
-from ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command
+from ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command, of_services
 from ctl.lib.parsing import cli
 from ctl.projects.compose.labels import PROJECT
 from ctl.projects.compose.model import (
@@ -44,16 +44,15 @@ def down(
     client = session.client
     name, project, containers = session.existing(names)
 
-    def is_selected(container: Container) -> bool:
-        if project and container.service not in project.services:
-            return remove_orphans and container.service not in project.inactive
-        return remove_orphans or not container.is_one_off
+    services = names or (project.services if project else {container.service for container in containers})
+    selected = [c for c in containers if c.service in services and (remove_orphans or not c.is_one_off)]
+    orphans = [c for c in containers if remove_orphans and project and c.is_orphan(project) and c not in selected]
 
     def take_down(container: Container) -> None:
         stop_container(client, container, timeout, project)
-        remove_container(client, container, volumes)
+        remove_container(client, container, volumes and container in selected)
 
-    run_in_reverse_order([*filter(is_selected, containers)], take_down)
+    run_in_reverse_order([*selected, *orphans], take_down)
     project = project and project.choose(names, with_dependencies=False)
     filters = {"label": [f"{PROJECT}={name}"]}
     for network in client.get("/networks", filters=filters):
@@ -65,7 +64,7 @@ def down(
                 remove_resource(client, "volume", volume["Name"])
     images = {key: project.image_of(key) for key in project.services} if project else {}
     for service, image in (
-        images or {container.service: container.summary["Image"] for container in containers}
+        images or {container.service: container.summary["Image"] for container in of_services(containers, names)}
     ).items():
         if rmi == "all" or (rmi and image == f"{name}-{service}".lower()):
             remove_resource(client, "image", image)
@@ -93,10 +92,14 @@ def kill(
     session: Session,
     names: Sequence[str],
     signal: str = cli.option("-s", "--signal", default="SIGKILL", metavar="SIGNAL", help="Signal to send [SIGKILL]."),
+    remove_orphans: bool = cli.option(
+        "--remove-orphans", envvar="COMPOSE_REMOVE_ORPHANS", help="Include the containers of undefined services."
+    ),
 ) -> None:
-    """Send a signal to the services' containers."""
-    for container in session.replicas(names)[1]:
-        if container.is_up:
+    """Send a signal to the services' containers, including one-off containers."""
+    _, project, containers = session.existing(names)
+    for container in of_services(containers, names):
+        if container.is_up and (remove_orphans or not project or container.service in project.services):
             session.client.post(f"{container.path}/kill", signal=signal)
             report_progress(f"Container {container.name} Killed")
 

@@ -57,6 +57,7 @@ class ContainerSummary(TypedDict):
     State: str
     Status: str
     Mounts: list[MountPoint]
+    HostConfig: dict[str, str]
     NetworkSettings: Networks
     SizeRw: NotRequired[int]
     SizeRootFs: NotRequired[int]

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from graphlib import TopologicalSorter
+from graphlib import CycleError, TopologicalSorter
 from typing import TYPE_CHECKING, Any
 
 from ctl.client.docker.container_rows import name_of
@@ -42,6 +42,12 @@ class Container:
         self.is_up = summary["State"] in UP
         self.is_one_off = self.labels.get(ONE_OFF) == "True"
 
+    def is_orphan(self, project: Project) -> bool:
+        """Whether its service is no longer defined, or it is left over from ``run``."""
+        if self.is_one_off:
+            return self.summary["State"] in ("exited", "dead")
+        return self.service not in project.services | project.inactive
+
 
 def containers_of(client: Client, project: str, service: str = "") -> list[Container]:
     """List a project's containers by service and number, or the replicas of one service. An empty name selects all
@@ -66,12 +72,22 @@ def run_in_dependency_order(graph: Mapping[str, Iterable[str]], work: Callable[[
         work(name)
 
     pool = ThreadPoolExecutor(len(graph) or 1)
-    for name in TopologicalSorter(predecessors).static_order():
+    for name in _sort_breaking_cycles(predecessors):
         futures[name] = pool.submit(follow, name)
     pool.shutdown(wait=False)
     for error in [future.exception() for future in futures.values()]:
         if error:
             raise error
+
+
+def _sort_breaking_cycles(predecessors: dict[str, list[str]]) -> list[str]:
+    """Remove an edge of each cycle. The labels of containers from different versions of a file can form one."""
+    while True:
+        try:
+            return [*TopologicalSorter(predecessors).static_order()]
+        except CycleError as err:
+            first, second, *_ = err.args[1]
+            predecessors[second].remove(first)
 
 
 def run_in_reverse_order(containers: Collection[Container], work: Callable[[Container], object]) -> None:

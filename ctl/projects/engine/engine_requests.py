@@ -150,18 +150,32 @@ def variables_of(service: Service | Hook) -> list[str]:
     return [name if value is None else f"{name}={value}" for name, value in service.get("environment", {}).items()]
 
 
-def _labels(project: Project, name: str, service: Service) -> dict[str, str]:
+def config_hash(project: Project, name: str, service: Service, is_legacy: bool = False) -> str:
+    """A checksum of the settings that only a new container can have.
+
+    The legacy one, of release 0.2, also covers the settings of networks and volumes, and each linked container.
+    """
+    if not is_legacy and "links" in service:
+        declared = project.services[name]
+        service = service | {"links": [*declared.get("links", ()), *declared.get("external_links", ())]}
     settings: list[object] = [
         {key: value for key, value in service.items() if key not in _UNHASHED},
         _host_config(service),
     ]
-    settings += [project.model[kind][key] for kind, key in project.references(name) if kind != "secrets"]
+    for kind, key in project.references(name):
+        resource = project.model[kind][key]
+        if kind != "secrets":
+            settings.append(resource if is_legacy or kind == "configs" else {"name": resource["name"]})
+    return sha256(json.dumps(settings, sort_keys=True).encode()).hexdigest()
+
+
+def _labels(project: Project, name: str, service: Service) -> dict[str, str]:
     dependencies = service.get("depends_on", {}).items()
     return {
         PROJECT: project.name,
         SERVICE: name,
         ONE_OFF: "False",
-        HASH: sha256(json.dumps(settings, sort_keys=True).encode()).hexdigest(),
+        HASH: config_hash(project, name, service),
         DEPENDS_ON: ",".join(f"{k}:{v['condition']}:{json.dumps(v.get('restart', False))}" for k, v in dependencies),
         FILES: ",".join(map(str, project.files)),
         DIRECTORY: str(project.directory),
@@ -173,7 +187,11 @@ def project_of(containers: Sequence[Mapping[str, str]]) -> Project:
     services: dict[str, Service] = {}
     for labels in containers:
         uses = [text.split(":") for text in labels.get(DEPENDS_ON, "").split(",") if ":" in text]
-        services[labels[SERVICE]] = {"depends_on": {use[0]: {"condition": use[1], "required": True} for use in uses}}
+        services[labels[SERVICE]] = {
+            "depends_on": {
+                use[0]: {"condition": use[1], "required": True, "restart": "true" in use[2:]} for use in uses
+            }
+        }
     return Project(containers[0][PROJECT], Path(), [], {}, model_of(services), {})
 
 
@@ -244,14 +262,14 @@ def _host_config(service: Service) -> Data:
     }
 
 
-def _recursion(bind: BindOptions) -> Data:
-    """The BindOptions of a bind with ``recursive``."""
-    creates = {"CreateMountpoint": True} if bind.get("create_host_path") else {}
-    return BIND_RECURSIVE[bind.get("recursive", "enabled")] | creates
+def _bind_options(bind: BindOptions) -> Data:
+    """The BindOptions of a mount. A missing source is created by default, also in the long syntax."""
+    creates = {"CreateMountpoint": True} if bind.get("create_host_path", True) else {}
+    return _map_fields(bind, _table("propagation")) | BIND_RECURSIVE[bind.get("recursive", "enabled")] | creates
 
 
 def _mounts(project: Project, service: Service) -> Data:
-    """``Binds`` and ``Mounts``. A bind that creates its source is in ``Binds``, unless it needs ``recursive``."""
+    """``Binds`` and ``Mounts``. A bind with ``create_host_path`` is in ``Binds``, unless it needs ``recursive``."""
     binds, mounts = [], []
     for mount in service.get("volumes", ()):
         source, bind, volume = mount.get("source", ""), mount.get("bind", {}), mount.get("volume", {})
@@ -262,7 +280,7 @@ def _mounts(project: Project, service: Service) -> Data:
         if mount["type"] == "volume" and source:
             source = project.model["volumes"][source]["name"]
         groups = {
-            "BindOptions": _map_fields(bind, _table("propagation")) | _recursion(bind),
+            "BindOptions": _bind_options(bind) if mount["type"] == "bind" else {},
             "VolumeOptions": _map_fields(volume, _table("nocopy:NoCopy subpath labels")),
             "TmpfsOptions": _map_fields(mount.get("tmpfs", {}), _table("size:SizeBytes mode"), int),
         }

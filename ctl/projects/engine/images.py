@@ -36,6 +36,7 @@ def ensure_images(
     builds: bool | None,
     policy: str | None,
     quiet_pull: bool = False,
+    quiet_build: bool = False,
 ) -> None:
     """Pull or build the images that are missing, and those that a pull policy asks for.
 
@@ -55,4 +56,4 @@ def ensure_images(
             report_progress(f"Image {reference} Pulling")
             pull(client, reference, project.platform_of(service), quiet_pull)
     with redirect_thread_stdout(sys.stderr):  # stdout is for the containers
-        build(context, project, unbuilt)
+        build(context, project, unbuilt, ["--quiet"] if quiet_build else [])

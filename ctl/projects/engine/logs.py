@@ -29,12 +29,13 @@ class Logs:
     def __init__(self, client: Client, has_prefix: bool = True, has_color: bool = True, **query: object) -> None:
         self._client, self._query = client, query
         self.lines = PrefixedLines(has_prefix, has_color)
-        self._names: list[str] = []
+        self._awaited: list[Container] = []
         self._exits: queue.Queue[tuple[Container, int] | BaseException] = queue.Queue()
         self._ended = 0
 
     def add(self, container: Container, since: float | None = None, is_shown: bool = True) -> None:
         """Start printing a log. If ``is_shown`` is false, only the container's exit is reported."""
+        self._awaited.append(container)
         self._start(self._read, container, since, is_shown)
 
     def add_until_removed(self, container: Container, since: float, is_shown: bool) -> None:
@@ -48,14 +49,13 @@ class Logs:
 
     def _start(self, read: Callable[..., None], container: Container, since: float | None, is_shown: bool) -> None:
         name = container.name.removeprefix(f"{container.labels[PROJECT]}-")
-        self._names.append(name)
         self.lines.add_source(name)
         query = self._query | ({"since": since} if since else {})
         threading.Thread(target=read, args=(container, name, query, is_shown), daemon=True).start()
 
     def ends(self) -> Iterator[tuple[Container, int]]:
         """Yield each container with its exit code when its log ends. Raises the errors of the threads."""
-        while self._ended < len(self._names):
+        while self._ended < len(self._awaited):
             result = self._exits.get()
             self._ended += 1
             if isinstance(result, BaseException):

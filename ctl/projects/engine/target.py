@@ -58,7 +58,8 @@ class Containers:
             ensure_images(self._context, self._client, project, False, None if rebuilt is None else "missing")
             is_late = any(not self._containers(name) for name in due)  # its dependencies may still be starting
             steps = Up(self._client, project, self._timeout, self.project.services if is_late else ())
-            steps.create_resources()
+            # A changed network stops all its containers, also those that still wait for their builds.
+            (Up(self._client, self.project, self._timeout) if rebuilt is None else steps).create_resources()
             self._bring_up(steps, {name: overlays[name] for name in due})
 
     def _find_stale(self) -> None:

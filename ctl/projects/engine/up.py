@@ -3,44 +3,40 @@
 from __future__ import annotations
 
 import io
+import posixpath
 import re
 import tarfile
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from ctl.client.docker.engine import Client
 from ctl.client.images.docker_config import with_proxies
 from ctl.lib.console.text_files import read_text
 from ctl.lib.errors import CtlError, fail
 from ctl.projects.compose import labels
-from ctl.projects.compose.model import ResourceKind, Service
-from ctl.projects.compose.progress import report_detail, report_progress, warn_unsupported_keys
+from ctl.projects.compose.model import Service
+from ctl.projects.compose.progress import report_detail, report_progress, warn, warn_unsupported_keys
 from ctl.projects.compose.project import RESOURCES, Project, replicas_of
 from ctl.projects.compose.schema import Data
 from ctl.projects.engine import engine_requests
+from ctl.projects.engine.conditions import COMPLETED, RUNNING_OR_HEALTHY, STARTED, Wait
 from ctl.projects.engine.containers import (
     Container,
     containers_of,
     remove_container,
     run_hooks,
     run_in_dependency_order,
+    run_in_reverse_order,
     stop_container,
 )
-from ctl.projects.engine.images import find
-
-if TYPE_CHECKING:
-    from ctl.client.docker.responses import ContainerState
+from ctl.projects.engine.resources import apply_change, plan_changes
 
 POLL_S = 0.1
-RUNNING_OR_HEALTHY = "running_or_healthy"
-"""The condition of ``--wait``."""
-_BODIES: dict[ResourceKind, Callable[[Project, str], Data]] = {
-    "networks": engine_requests.network_body,
-    "volumes": engine_requests.volume_body,
-}
+CRASH_LOOP_RESTARTS = 10
+"""After so many restarts, about 100 s of the engine's backoff, a wait without a timeout gives up."""
 _SHARED_NAMESPACES: tuple[Literal["network_mode", "ipc", "pid"], ...] = ("network_mode", "ipc", "pid")
 
 
@@ -58,17 +54,20 @@ class Up:
         """The services whose containers were recreated."""
         self.resource_labels: dict[str, str] = {}
         """Additional labels of new networks and volumes."""
+        self.wait_timeout = 0
+        """The limit for each wait, in seconds; 0 for none."""
+        self._stopping_dependents = threading.Lock()
         self.cancelled = threading.Event()
         """Cancels all waits, and prevents further containers from being created or started."""
         self._changes, self._changed = 0, threading.Condition()
         """How many threads are in ``_changing``."""
 
-    def _in_order(self, work: Callable[[str], object]) -> None:
+    def _in_order(self, work: Callable[[str], object], graph: Mapping[str, Collection[str]] | None = None) -> None:
         """Call ``work`` for each service. After an interrupt, wait for the changes in progress and start no more: the
         engine completes a request even if its client exits, so the caller would miss a container that is just starting.
         A second interrupt does not wait."""
         try:
-            run_in_dependency_order(self._graph, work)
+            run_in_dependency_order(graph or self._graph, work)
         except KeyboardInterrupt:
             with self._changed:
                 self.cancelled.set()
@@ -80,7 +79,7 @@ class Up:
         """Mark a change to a service's containers as in progress, so that an interrupt waits for it."""
         with self._changed:
             if self.cancelled.is_set():
-                fail(f"service {name} was not started in time: see 'ctl compose ps --all'")
+                fail(f"service {name} was not started, because the command was interrupted")
             self._changes += 1
         try:
             yield
@@ -89,28 +88,16 @@ class Up:
                 self._changes -= 1
                 self._changed.notify_all()
 
-    def create_resources(self) -> None:
-        """Create the networks and volumes that are missing."""
+    def create_resources(
+        self, may_delete: Callable[[str], bool] = lambda volume: False, untouched: Collection[str] = ()
+    ) -> None:
+        """Create the networks and volumes that are missing or have changed. That may stop containers, except those of
+        the services ``untouched``. A changed volume stays as it is unless ``may_delete`` agrees."""
         for section in RESOURCES:
             for key, resource in self._project.used(section).items():
                 warn_unsupported_keys(section[:-1], key, engine_requests.ignored_resource_keys(section, resource))
-        for section, body_of in _BODIES.items():
-            kind = section[:-1]
-            for key, resource in self._project.used(section).items():
-                name, body = resource["name"], body_of(self._project, key)
-                existing = find(self._client, f"/{kind}s/{name}")
-                if existing and existing["Name"] == name:  # a network also matches by ID prefix
-                    if not resource.get("external") and _differs(body, existing):
-                        report_progress(
-                            f"Warning: {kind} {name} exists with other settings, and keeps them until it is removed"
-                        )
-                elif resource.get("external"):
-                    fail(f"external {kind} {name} not found: create it with 'ctl container {kind} create {name}'")
-                else:
-                    body["Labels"] |= self.resource_labels
-                    if warning := self._client.post(f"/{kind}s/create", body).get("Warning"):
-                        report_progress(f"Warning: {kind} {name}: {warning}")
-                    report_detail(f"{kind.title()} {name} Created")
+        for change in plan_changes(self._client, self._project, self._graph.keys() - untouched, may_delete):
+            apply_change(self._client, self._project, change, self._timeout, self.resource_labels)
 
     def create(self, recreates: Callable[[str], bool | None] = lambda name: None, renews_volumes: bool = False) -> None:
         """Scale each service to its replica count, and recreate containers whose settings or image have changed.
@@ -127,25 +114,49 @@ class Up:
     def _converge(self, name: str, recreates: bool | None, renews_volumes: bool) -> None:
         service = self._project.services[name]
         existing, desired = self._without_replacements(name), replicas_of(service)
+        last = max((container.number for container in existing), default=0)
+        if recreates is None and existing and desired:
+            outdated = self._find_outdated(name, existing)
+        else:
+            outdated = [*existing] if recreates else []
+        existing.sort(key=lambda container: container in outdated)  # scaling down removes the outdated ones first
         for surplus in existing[desired:]:
             stop_container(self._client, surplus, self._timeout, self._project)
             remove_container(self._client, surplus)
-        last = max((container.number for container in existing), default=0)
-        numbers = [container.number for container in existing] + [*range(last + 1, last + 1 + desired)]
-        for index, number in enumerate(numbers[:desired]):
-            container_name = service.get("container_name") or f"{self._project.name}-{name}-{number}"
-            body = self.body_of(name, service, [container_name, name])
-            body["Labels"][labels.NUMBER] = str(number)
-            if index >= len(existing):
-                self.create_container(container_name, service, body)
-                report_detail(f"Container {container_name} Created")
-                continue
-            old = existing[index]
-            has_changed = any(old.labels.get(label) != body["Labels"][label] for label in (labels.HASH, labels.IMAGE))
-            if has_changed if recreates is None else recreates:
-                if not renews_volumes:
-                    body["HostConfig"]["Mounts"] = _with_volumes_of(old, body)
-                self._replace(old, container_name, service, body)
+        for old in (container for container in existing[:desired] if container in outdated):
+            container_name, body = self._replica(name, old.number)
+            if not renews_volumes:
+                declared = self._image(name)["Config"].get("Volumes") or ()
+                body["HostConfig"]["Mounts"] = _with_volumes_of(old, body, declared)
+            self._replace(old, container_name, service, body)
+        for number in range(last + 1, last + 1 + desired - len(existing)):
+            container_name, body = self._replica(name, number)
+            self.create_container(container_name, service, body)
+            report_detail(f"Container {container_name} Created")
+        warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
+
+    def _replica(self, name: str, number: int) -> tuple[str, Data]:
+        """The name and the request body of a service's container."""
+        service = self._project.services[name]
+        container_name = service.get("container_name") or f"{self._project.name}-{name}-{number}"
+        body = self.body_of(name, service, [container_name, name])
+        body["Labels"][labels.NUMBER] = str(number)
+        return container_name, body
+
+    def _find_outdated(self, name: str, containers: list[Container]) -> list[Container]:
+        """The containers that have other settings or another image, or were disconnected from a network."""
+        service, image = self._resolve(self._project.services[name]), self._image(name)["Id"]
+        hashes = [engine_requests.config_hash(self._project, name, service, is_legacy) for is_legacy in (False, True)]
+        networks = [self._project.model["networks"][key] for key in service.get("networks", ())]
+        # The name of an external network may be an ID.
+        expected = {network["name"] for network in networks if not network.get("external")}
+        return [
+            container
+            for container in containers
+            if container.labels[labels.HASH] not in hashes
+            or container.labels.get(labels.IMAGE) != image
+            or (container.is_up and not expected <= container.summary["NetworkSettings"]["Networks"].keys())
+        ]
 
     def _without_replacements(self, name: str) -> list[Container]:
         """The containers of a service, after undoing or completing each ``_replace`` whose process was killed."""
@@ -163,6 +174,7 @@ class Up:
         """Create the new container first, so that the old one keeps running if the engine rejects the new settings."""
         new = self.create_container(f"{old.id[:12]}_{name}", service, body)
         try:
+            self._stop_dependents(old.service)
             stop_container(self._client, old, self._timeout, self._project)
             self._client.delete(old.path, force=True)
         except CtlError:
@@ -172,8 +184,27 @@ class Up:
         self.replaced.add(old.service)
         report_detail(f"Container {name} Recreated")
 
+    def _stop_dependents(self, name: str) -> None:
+        """Stop the services that depend on this one with ``restart: true``, so that ``start`` starts them again."""
+        with self._stopping_dependents:  # two services may have the same dependent, whose hooks must run once
+            for dependent in self._project.restarted_with([name]):
+                for container in self._containers(dependent):
+                    stop_container(self._client, container, self._timeout, self._project)
+
     def body_of(self, name: str, service: Service, aliases: list[str]) -> Data:
-        """The request body that creates a container, with references to other services resolved to containers."""
+        """The request body that creates a container."""
+        body = engine_requests.container_body(self._project, name, self._resolve(service), aliases)
+        warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
+        body["Image"] = self.image_of(name)
+        body["Labels"][labels.IMAGE] = self._image(name)["Id"]
+        return body
+
+    def _image(self, name: str) -> Data:
+        image: Data = self._client.get(f"/images/{self.image_of(name)}/json")
+        return image
+
+    def _resolve(self, service: Service) -> Service:
+        """The service with containers in place of the other services that it refers to."""
         service = service.copy()
         for key in _SHARED_NAMESPACES:
             if service.get(key, "").startswith("service:"):
@@ -186,11 +217,7 @@ class Up:
         ]
         service["links"] += service.get("external_links", ())
         service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
-        body = engine_requests.container_body(self._project, name, service, aliases)
-        warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
-        body["Image"] = self.image_of(name)
-        body["Labels"][labels.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
-        return body
+        return service
 
     def image_of(self, name: str) -> str:
         """The image of a service's new containers."""
@@ -235,12 +262,11 @@ class Up:
         def start_service(name: str) -> None:
             service = self._project.services[name]
             self.wait_for_dependencies(service)
-            restarts = name in self._project.restarted_with(self.replaced)
             for container in self._containers(name):
-                since, starts = time.time(), restarts or not container.is_up
+                since, starts = time.time(), container.summary["State"] not in ("running", "restarting")
                 with self._changing(name):
                     if starts:
-                        self._client.post(f"{container.path}/{'restart' if container.is_up else 'start'}")
+                        self._client.post(f"{container.path}/start")
                     report_detail(f"Container {container.name} {'Started' if starts else 'Running'}")
                     follow(container, since)
                 if starts:
@@ -248,12 +274,32 @@ class Up:
 
         self._in_order(start_service)
 
+    def restart(self) -> None:
+        """Restart each service, after those that it depends on with ``restart: true`` are ready again."""
+        graph = {
+            name: {other: use for other, use in uses.items() if use.get("restart")}
+            for name, uses in self._graph.items()
+        }
+
+        def restart_service(name: str) -> None:
+            self.wait_for_dependencies({"depends_on": graph[name]})
+            run_in_reverse_order(self._containers(name), restart_container)
+
+        def restart_container(container: Container) -> None:
+            with self._changing(container.service):
+                stop_container(self._client, container, self._timeout, self._project)
+                self._client.post(f"{container.path}/start")
+            report_detail(f"Container {container.name} Started")
+            run_hooks(self._client, container, self._project.services[container.service], "post_start")
+
+        self._in_order(restart_service, graph)
+
     def wait_for_dependencies(self, service: Service) -> None:
         """Wait until the selected services that ``service`` depends on meet their conditions."""
         for other, dependency in service.get("depends_on", {}).items():
             try:
-                if other in self._awaited and dependency["condition"] != "service_started":
-                    self._wait(other, dependency["condition"])
+                if other in self._awaited and dependency["condition"] != STARTED:
+                    self._wait({other: dependency["condition"]})
             except CtlError as err:
                 if dependency["required"]:
                     fail(f"dependency failed to start: {err}")
@@ -261,15 +307,31 @@ class Up:
 
     def wait(self) -> None:
         """Wait until all services are running and healthy, or have completed if another one depends on that."""
-        for name in self._graph:
-            is_job = self._project.is_job(name)
-            self._wait(name, "service_completed_successfully" if is_job else RUNNING_OR_HEALTHY)
+        self._wait({name: COMPLETED if self._project.is_job(name) else RUNNING_OR_HEALTHY for name in self._graph})
 
-    def _wait(self, name: str, condition: str) -> None:
-        for container in self._containers(name):
-            while not _meets(container.name, self._client.inspect_container(container.path)["State"], condition):
-                if self.cancelled.wait(POLL_S):
-                    fail(f"container {container.name} was not ready in time: see 'ctl compose logs {name}'")
+    def _wait(self, conditions: Mapping[str, str]) -> None:
+        """Wait until the containers of these services all meet their conditions at the same time."""
+        waits, began = {}, time.monotonic()
+        for name, condition in conditions.items():
+            if not replicas_of(self._project.services.get(name, {})):
+                continue
+            containers = self._containers(name)
+            if not containers and name in self._graph:
+                fail(f"service {name} has no container: 'ctl compose up' creates it")
+            waits |= {container: Wait(container.name, condition) for container in containers}
+        while late := [container for container, wait in waits.items() if not self._is_over(container, wait)]:
+            if 0 < self.wait_timeout < time.monotonic() - began or self.cancelled.wait(POLL_S):
+                fail(f"container {late[0].name} was not ready in time: see 'ctl compose logs {late[0].service}'")
+
+    def _is_over(self, container: Container, wait: Wait) -> bool:
+        now = time.monotonic()  # before the request, so that a slow response does not count as time running
+        details = self._client.inspect_container(container.path)
+        if details["State"]["Restarting"]:
+            problem = f"container {container.name} exited ({details['State']['ExitCode']})"
+            if details["RestartCount"] > CRASH_LOOP_RESTARTS and not self.wait_timeout:
+                fail(f"{problem} and is crash-looping: see 'ctl compose logs {container.service}'")
+            warn(f"{problem} and is restarting")
+        return wait.is_over(details["State"], now)
 
     def _containers(self, name: str) -> list[Container]:
         return containers_of(self._client, self._project.name, name)
@@ -280,46 +342,18 @@ class Up:
         return str(containers[0].id)
 
 
-def _meets(name: str, state: ContainerState, condition: str) -> bool:
-    """Pure: whether a container's state meets a condition. Raises CtlError if it never will."""
-    health = check.get("Status") if (check := state.get("Health")) else None
-    if state["Status"] in ("exited", "dead"):
-        if condition == "service_completed_successfully" and not state["ExitCode"]:
-            return True
-        fail(f"container {name} exited ({state['ExitCode']})")
-    if condition == "service_completed_successfully":
-        return False
-    if not health and condition != RUNNING_OR_HEALTHY:
-        fail(f"container {name} has no healthcheck configured")
-    if health == "unhealthy":
-        output = "".join(result["Output"] for result in (state["Health"].get("Log") or [])[-1:]).strip()
-        fail(f"container {name} is unhealthy" + (f": {output}" if output else ""))
-    return health == "healthy" if health else state["Status"] == "running"
+def _with_volumes_of(old: Container, body: Data, declared: Collection[str]) -> list[Data]:
+    """Pure: the mounts of ``body``, with the volumes of ``old`` in place of new anonymous ones.
 
-
-def _differs(desired: Data, existing: Data) -> bool:
-    """Pure: whether a network or volume lacks a setting of the request that would create it."""
-    subnets = [
-        {pool.get("Subnet") for pool in resource.get("IPAM", {}).get("Config") or ()}
-        for resource in (desired, existing)
-    ]
-    options = desired.get("Options") or desired.get("DriverOpts") or {}
-    return (
-        desired.get("Internal", False) != existing.get("Internal", False)
-        or not subnets[0] <= subnets[1]
-        or not options.items() <= (existing.get("Options") or {}).items()
-    )
-
-
-def _with_volumes_of(old: Container, body: Data) -> list[Data]:
-    """Pure: the mounts of ``body``, with the anonymous volumes of ``old`` wherever nothing else is mounted."""
+    ``declared`` are the paths of the image's VOLUME instructions.
+    """
     host = body["HostConfig"]
     mounts = {mount["Target"]: mount for mount in host["Mounts"]}
     taken = {*host["Tmpfs"], *(bind.split(":")[-2] for bind in host["Binds"])}
+    targets = {*mounts, *(posixpath.normpath(posixpath.join("/", path)) for path in declared)} - taken
     for old_mount in old.summary["Mounts"]:
         target = old_mount["Destination"]
         mount = mounts.get(target, {"Type": "volume", "Target": target})
-        is_free = target not in taken and mount["Type"] == "volume" and not mount.get("Source")
-        if is_free and re.fullmatch(r"[0-9a-f]{64}", old_mount.get("Name", "")):
+        if target in targets and mount["Type"] == "volume" and not mount.get("Source") and old_mount.get("Name"):
             mounts[target] = {**mount, "Source": old_mount["Name"]}
     return list(mounts.values())

@@ -99,7 +99,7 @@ services:
     volumes:
       - {type: volume, source: data, target: /a, read_only: true, volume: {subpath: a, nocopy: true, labels: {a: b}}}
       - {type: tmpfs, target: /b, tmpfs: {size: 1m, mode: 0700}}
-      - {type: bind, source: /c, target: /c, bind: {create_host_path: true, propagation: shared, recursive: disabled}}
+      - {type: bind, source: /c, target: /c, bind: {create_host_path: false, propagation: shared, recursive: disabled}}
       - theirs:/d
     secrets: [{source: token, target: other, uid: "1", gid: "1", mode: 0400}, key]
     configs: [{source: text, target: /other, uid: "1", gid: "1", mode: 0400}, file, variable]

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from ctl.client.docker.engine import Client
-from ctl.compose import start_commands
+from ctl.compose import up_command
 from ctl.lib.errors import CtlError
 from ctl.projects.compose import build, convert, supported_keys
 from ctl.projects.compose.project import RESOURCES, replicas_of
@@ -22,10 +22,11 @@ from ctl.projects.compose.schema import FILE
 from ctl.projects.engine import images, up
 from ctl.projects.engine.containers import run_hooks
 from ctl.projects.engine.engine_requests import HASH, container_body
+from ctl.projects.engine.resources import SETTINGS_HASH
 
 EVERY_KEY = Path(__file__).with_name("every_key.yaml").read_text()
 READ_WHILE_RUNNING = {
-    "attach": start_commands,
+    "attach": up_command,
     "pull_policy": images,
     "depends_on.required": up,
 }
@@ -50,6 +51,7 @@ class Recorder(Client):
 
     def post(self, path, body, **query):
         body.get("Labels", {}).pop(HASH, None)  # it changes with any key
+        body.get("Labels", {}).pop(SETTINGS_HASH, None)
         self.sent.append((path, body, query))
         return {"Id": "id"}
 

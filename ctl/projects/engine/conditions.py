@@ -1,0 +1,52 @@
+"""Decides from the states of containers whether a wait is over. Pure."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ctl.lib.errors import fail
+
+if TYPE_CHECKING:
+    from ctl.client.docker.responses import ContainerState
+
+STARTED, COMPLETED = "service_started", "service_completed_successfully"
+RUNNING_OR_HEALTHY = "running_or_healthy"
+"""The condition of ``--wait``."""
+STABLE_S = 0.5
+"""How long a container must keep running for ``--wait``. docker compose first checks it after this time."""
+
+
+class Wait:
+    """The wait for one container to meet a condition."""
+
+    def __init__(self, name: str, condition: str) -> None:
+        self._name, self._condition = name, condition
+        self._runs: dict[str, float] = {}
+        """When each run of the container was first seen, by its start time."""
+        self._was_met = False
+
+    def is_over(self, state: ContainerState, now: float) -> bool:
+        """Whether the container meets the condition at the time ``now``. Raises CtlError if it never will.
+
+        A caller that waits for several containers keeps checking all of them, and so notices a later crash.
+        """
+        if state["Status"] in ("exited", "dead"):
+            if state["ExitCode"] or not (self._was_met or self._condition == COMPLETED):
+                fail(f"container {self._name} exited ({state['ExitCode']})")
+            return True
+        if self._condition == COMPLETED:
+            return False
+        age = now - self._runs.setdefault(state["StartedAt"], now)
+        is_stable = age >= STABLE_S or self._condition != RUNNING_OR_HEALTHY
+        self._was_met = self._is_healthy(state) and state["Status"] == "running" and is_stable
+        return self._was_met
+
+    def _is_healthy(self, state: ContainerState) -> bool:
+        if not (health := state.get("Health")):
+            return self._condition == RUNNING_OR_HEALTHY or fail(
+                f"container {self._name} has no healthcheck configured"
+            )
+        if health["Status"] == "unhealthy":
+            output = "".join(result["Output"] for result in (health.get("Log") or [])[-1:]).strip()
+            fail(f"container {self._name} is unhealthy" + (f": {output}" if output else ""))
+        return health["Status"] == "healthy"

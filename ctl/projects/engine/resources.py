@@ -1,0 +1,133 @@
+"""Creates a project's networks and volumes, and recreates those whose settings have changed."""
+
+import json
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from hashlib import sha256
+
+from ctl.client.docker.engine import Client
+from ctl.lib.errors import fail
+from ctl.projects.compose import labels
+from ctl.projects.compose.model import ResourceKind
+from ctl.projects.compose.progress import report_detail, report_progress, warn
+from ctl.projects.compose.project import Project
+from ctl.projects.compose.schema import Data
+from ctl.projects.engine import engine_requests
+from ctl.projects.engine.containers import (
+    Container,
+    containers_of,
+    remove_container,
+    run_in_reverse_order,
+    stop_container,
+)
+from ctl.projects.engine.images import find
+
+SETTINGS_HASH = "knarr.dev/config-hash"
+"""Not docker compose's label: it computes another value, and would offer to delete a volume that has not changed."""
+_BODIES: dict[ResourceKind, Callable[[Project, str], Data]] = {
+    "networks": engine_requests.network_body,
+    "volumes": engine_requests.volume_body,
+}
+
+
+@dataclass
+class Change:
+    """A network or volume to create. If it ``exists``, its ``users`` must release it first."""
+
+    kind: str
+    body: Data
+    exists: bool = False
+    users: list[Container] = field(default_factory=list)
+
+
+def plan_changes(
+    client: Client, project: Project, services: Collection[str], may_delete: Callable[[str], bool]
+) -> list[Change]:
+    """Find the necessary changes. Raises CtlError if one would affect other containers than those of ``services``.
+
+    ``may_delete`` gets the name of a changed volume, and decides whether its data may be deleted.
+    """
+    changes = []
+    for section, body_of in _BODIES.items():
+        kind = section[:-1]
+        for key, resource in project.used(section).items():
+            name, body = resource["name"], body_of(project, key)
+            body["Labels"][SETTINGS_HASH] = sha256(json.dumps(body, sort_keys=True).encode()).hexdigest()
+            existing = find(client, f"/{kind}s/{name}")
+            if not existing or existing["Name"] != name:  # a network also matches by ID prefix
+                if resource.get("external"):
+                    fail(f"external {kind} {name} not found: create it with 'ctl container {kind} create {name}'")
+                if all((change.kind, change.body["Name"]) != (kind, name) for change in changes):
+                    changes.append(Change(kind, body))
+            elif not resource.get("external") and _needs_recreation(kind, body, existing, may_delete):
+                users = _find_users(client, project, services, section, key)
+                changes.append(Change(kind, body, exists=True, users=users))
+    return changes
+
+
+def apply_change(
+    client: Client, project: Project, change: Change, timeout: int | None, extra_labels: Mapping[str, str]
+) -> None:
+    """Create a network or volume. A container finds its networks by name when it starts, so it only has to stop."""
+    kind, name = change.kind, change.body["Name"]
+    if change.exists:
+        ids = {container.id for container in change.users}  # an earlier change may have stopped or removed some
+        users = [container for container in containers_of(client, project.name) if container.id in ids]
+        run_in_reverse_order(users, lambda container: stop_container(client, container, timeout, project))
+        for container in users if kind == "volume" else ():
+            remove_container(client, container)
+        client.delete(f"/{kind}s/{name}")
+    body = {**change.body, "Labels": {**change.body["Labels"], **extra_labels}}
+    if warning := client.post(f"/{kind}s/create", body).get("Warning"):
+        report_progress(f"Warning: {kind} {name}: {warning}")
+    report_detail(f"{kind.title()} {name} {'Recreated' if change.exists else 'Created'}")
+
+
+def _needs_recreation(kind: str, desired: Data, existing: Data, may_delete: Callable[[str], bool]) -> bool:
+    name, marks = desired["Name"], existing.get("Labels") or {}
+    if any(marks.get(label) != desired["Labels"][label] for label in (labels.PROJECT, f"{labels.LABEL}.{kind}")):
+        if desired.get("Internal") and not existing.get("Internal"):
+            fail(f"network {name} is not internal, and was not created for this file: remove it, or use another name")
+        if _lacks_setting(desired, existing):
+            warn(f"{kind} {name} was not created for this file, and keeps its other settings until it is removed")
+        return False
+    if SETTINGS_HASH in marks:
+        has_changed = bool(marks[SETTINGS_HASH] != desired["Labels"][SETTINGS_HASH])
+    else:  # docker compose or an earlier release has created it
+        has_changed = _lacks_setting(desired, existing)
+    if has_changed and kind == "volume" and not may_delete(name):
+        warn(f"volume {name} keeps its earlier settings until it is removed, which deletes its data")
+        return False
+    return has_changed
+
+
+def _lacks_setting(desired: Data, existing: Data) -> bool:
+    """Pure: whether a network or volume lacks a setting of the request that would create it."""
+    subnets = [
+        {pool.get("Subnet") for pool in resource.get("IPAM", {}).get("Config") or ()} - {None}
+        for resource in (desired, existing)
+    ]
+    options = desired.get("Options") or desired.get("DriverOpts") or {}
+    return (
+        any(desired.get(flag, False) != existing.get(flag, False) for flag in ("Internal", "EnableIPv6"))
+        or not subnets[0] <= subnets[1]
+        or not options.items() <= (existing.get("Options") or {}).items()
+    )
+
+
+def _find_users(
+    client: Client, project: Project, services: Collection[str], section: ResourceKind, key: str
+) -> list[Container]:
+    """The containers that use a resource now, or by the file. Raises CtlError if one is not of ``services``."""
+    kind, name = section[:-1], project.model[section][key]["name"]
+    own = [c for c in containers_of(client, project.name) if c.service in services and not c.is_one_off]
+    current = [*map(Container, client.list_containers(all=kind == "volume", filters={kind: [name]}))]
+    if others := sorted({container.name for container in current} - {container.name for container in own}):
+        fail(
+            f"{kind} {name} must be recreated with its new settings, but is in use by {', '.join(others)}: "
+            "start all services of the project together, or remove these containers"
+        )
+    ids = {container.id for container in current}
+    ids |= {container.id for container in own if (section, key) in project.references(container.service)}
+    joined = {f"container:{user}" for user in ids}  # these would be left in the namespace of a stopped container
+    return [c for c in own if c.id in ids or (kind == "network" and c.summary["HostConfig"]["NetworkMode"] in joined)]
