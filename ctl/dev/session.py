@@ -23,7 +23,7 @@ from ctl.dev.startup import own_annotations, settle_files
 from ctl.dev.target import Cluster
 from ctl.dev.web_status import WebStatus
 from ctl.lib.errors import fail
-from ctl.projects.compose.progress import report_progress, warn
+from ctl.projects.compose.progress import details_hidden, report_progress, warn
 from ctl.projects.compose.project import Project
 from ctl.projects.watch.loop import Loop
 from knarr.rpc.blocking_client import run_blocking
@@ -57,7 +57,8 @@ def develop(
         name = about["composeProject"] = resources.name_for(project)
         if name != project.name:
             report_progress(f"For 'ctl compose', the project is: -p {name}")
-        run_blocking(objects.ensure_namespace(origin.namespace))  # for the status
+        with details_hidden():
+            run_blocking(objects.ensure_namespace(origin.namespace))  # for the status
         target = Engine(context, client, resources, selection, name, loop)
     else:
         target = Cluster(context, client, objects, selection, loop)
