@@ -119,7 +119,7 @@ def _select_from_variable(context: "GlobalFlags", has_pipe: bool) -> Source:
     """The context of $KUBECONFIG. The local cluster replaces only a valid config that is meant for other programs."""
     source = _read_variable(context)
     if source.has_context:
-        if context.context_name or _supports_grpc(source) or _is_local_cluster(context, source):
+        if context.context_name or _is_from_ctl_up(source) or _is_local_cluster(context, source):
             return source
         error: CtlError = _external_cluster_error(source)
         reason = f"'ctl up' did not create the cluster of its context {source.name}"
@@ -177,7 +177,7 @@ def _find_in_home(context: "GlobalFlags") -> Source | None:
     source = _merged_source([_home()], context.context_name or "")
     if not source.has_context:
         return None
-    if not context.context_name and not _supports_grpc(source):
+    if not context.context_name and not _is_from_ctl_up(source):
         raise _external_cluster_error(source)
     return source
 
@@ -199,7 +199,10 @@ def _with_warning(source: Source, reason: str, remedy: str) -> Source:
 def _identity(source: Source) -> tuple[object, ...]:
     """Where a command would act, and as whom. Raises ConfigError, OSError."""
     target = target_in(source.files[0], source.config, source.name)
-    return target.server, target.namespace, target.act_as, target.login, target.tls and read_file(target.tls.cert)
+    login, access = target.login, target.tls or target.login
+    if login is not None:  # one config may embed the files that another names
+        login = replace(login, ca=None, cert=None, key=None)
+    return target.server, target.namespace, target.act_as, login, access and access.cert and read_file(access.cert)
 
 
 def local_addresses(context: "GlobalFlags") -> Addresses:
@@ -269,10 +272,10 @@ def _merged_source(files: Sequence[Path], name: str) -> Source:
     return Source(tuple(files), config, name or config["current-context"])
 
 
-def _supports_grpc(source: Source) -> bool:
-    return "grpc" in mark_of(source.cluster)
+def _is_from_ctl_up(source: Source) -> bool:
+    return bool(mark_of(source.cluster))
 
 
 def _external_cluster_error(source: Source) -> ExternalClusterError:
     names = entries(source.config, "contexts")
-    return ExternalClusterError(source, [name for name in names if _supports_grpc(replace(source, name=name))])
+    return ExternalClusterError(source, [name for name in names if _is_from_ctl_up(replace(source, name=name))])

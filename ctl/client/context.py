@@ -109,8 +109,8 @@ class Context(GlobalFlags):
 
     def is_own_cluster(self) -> bool:
         """Whether the command is for the cluster of the state directory."""
-        tls = self.target().tls
-        return tls is not None and tls.ca == self.layout.pki / "ca.crt" and self.layout.settings.exists()
+        access = self.target().tls or self.target().login
+        return access is not None and access.ca == self.layout.pki / "ca.crt" and self.layout.settings.exists()
 
     def current_namespace(self) -> str:
         """The namespace of a command without ``-A``."""

@@ -98,7 +98,7 @@ def _objects(cursor: Cursor, word: str, everywhere: bool = False) -> list[object
     target = context.target()
 
     async def ask() -> list[object]:
-        async with Client(target.server, tls=target.tls, blocking=True, timeout_s=REQUEST_TIMEOUT_S) as client:
+        async with Client(target.server, target.tls, REQUEST_TIMEOUT_S, blocking=True, login=target.login) as client:
             namespace = target.namespace if kind.namespaced and not everywhere else ""
             return list((await client.list(kind.message, namespace)).items)
 
