@@ -18,6 +18,7 @@ from cri_runtime.images.oci.manifest import ImageConfig
 from cri_runtime.linux import bpf, seccomp_profiles
 from cri_runtime.pod import capabilities, extensions, id_filters
 from cri_runtime.pod.errors import InvalidConfig
+from cri_runtime.pod.system_paths import MASKED, READONLY
 from cri_runtime.pod.users import User, UserRequest, exists_in_layers
 from cri_runtime.pod.validate import has_user_namespace
 from cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
@@ -25,13 +26,6 @@ from knarr.text import decode_text, reason
 from protos.cri import runtime_pb2 as cri
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-
-MASKED = (
-    *("/proc/acpi", "/proc/asound", "/proc/kcore", "/proc/keys", "/proc/latency_stats", "/proc/timer_list"),
-    *("/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/proc/interrupts"),
-    *("/sys/firmware", "/sys/devices/virtual/powercap"),
-)
-READONLY = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
 
 DEVICE_RULES = (
     DeviceRule("c", None, None, "m"),
