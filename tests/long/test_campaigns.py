@@ -26,6 +26,7 @@ CAMPAIGNS = {
     "hypothesis": f"{PYTEST} -m hypothesis --hypothesis-seed={int(time.time())} tests/unit",
     "differential-store": f"KNARR_ETCD_SEEDS=1000 {PYTEST} -n 2 tests/contract/etcd/test_differential.py",
     "differential-runtime": f"KNARR_CRI_SEEDS=1000 {PYTEST} tests/contract/cri/test_differential.py",
+    "differential-compose": f"KNARR_TEST_SEQUENCES=0-499 {PYTEST} tests/contract/engine/test_compose_sequences.py",
     "chaos-store": "python -m tests.chaos --seconds 300",
     "chaos-runtime": f"KNARR_CHAOS_KILLS=1000 {PYTEST} tests/contract/cri/test_chaos.py",
     "soak-runtime": f"KNARR_SOAK_CYCLES=10000 KNARR_SOAK_EXECS=100000 {PYTEST} tests/contract/cri/test_soak.py",

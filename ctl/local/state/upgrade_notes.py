@@ -155,6 +155,11 @@ NOTES = (
         "if its files are missing, empty or damaged, ctl no longer uses the local administrator: correct or unset it",
     ),
     Note(
+        "Compose applies changed networks",
+        _has_containers,
+        "'ctl compose up' recreates them, and with -V it also renews the anonymous volumes of unchanged services",
+    ),
+    Note(
         "Helm installs charts",
         _has_cluster,
         "'ctl dev' and the pytest fixture run install hooks only once: add pre-upgrade or post-upgrade to a migration",
