@@ -27,6 +27,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.local.external_etcd import flags as etcd
 from ctl.local.external_etcd import ownership
+from ctl.local.external_etcd.connection import reports_watch_progress
 from ctl.local.external_etcd.control_planes import register
 from ctl.local.host import external_runtime, http_api, supervisor_client, systemd
 from ctl.local.host.certificates import overdue_files
@@ -166,6 +167,14 @@ def _start_upstream(cluster: LocalCluster) -> bool:
     layout = cluster.layout
     for warning in gate_warnings(cluster.settings.feature_gates):
         cli.echo(f"warning: {warning}", err=True)
+    if cluster.settings.store and not find(apiserver(cluster), layout):
+        watch_cache = asyncio.run(reports_watch_progress(cluster))
+        cluster = LocalCluster(layout, replace(cluster.settings, watch_cache=watch_cache))
+        if not watch_cache:
+            remedy = "upgrade etcd to 3.5.13 or later"
+            cli.echo(
+                f"warning: this etcd is too old for kube-apiserver's watch cache, which is off: {remedy}", err=True
+            )
     was_down = not layout.run.exists()
     with choice.saved_on_success(layout):
         try:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import ssl
 from urllib.parse import urlsplit
 
@@ -63,6 +64,13 @@ async def health(cluster: LocalCluster) -> tuple[bool, str]:
         True,
         f"etcd {' and '.join(versions)}{', no response from ' if unreachable else ''}{' and '.join(unreachable)}",
     )
+
+
+async def reports_watch_progress(cluster: LocalCluster) -> bool:
+    """Whether kube-apiserver trusts these versions of etcd with progress requests. Raises LocalClusterError."""
+    statuses = [status for status in (await member_statuses(cluster)).values() if isinstance(status, pb.StatusResponse)]
+    versions = [tuple(map(int, re.findall(r"\d+", status.version)[:3])) for status in statuses]
+    return all(version >= (3, 5, 13) or (3, 4, 31) <= version < (3, 5) for version in versions)
 
 
 def version_of(text: str) -> tuple[int, ...]:

@@ -14,7 +14,6 @@ class Feature(Enum):
     """What only knarr's control plane offers. The value is the subject of an error message."""
 
     GRPC = "the gRPC API"
-    HISTORY = "the history of objects"
     REPLICAS = "a cluster with several control planes"
     LATE_RENEWAL = "renewing a node's certificate after it has expired"
     NODE_DEPARTURE = "deleting a node at its own request"

@@ -226,6 +226,8 @@ class Settings:
 
     kubernetes_version: str = setting("", to=(NODES, BACKUPS))
     """The version of the programs of ``--kubernetes``, such as 1.34.3; empty with knarr's control plane."""
+    watch_cache: bool = True
+    """Whether kube-apiserver may cache. On an old etcd its cache lags behind, and new watches time out."""
     card: str = ""
     """The network interface with ``node_ip``. When the host loses that address, it takes the interface's next one."""
     moved_from: str = ""

@@ -69,6 +69,8 @@ def apiserver(cluster: LocalCluster, audit_policy: Path) -> list[str]:
         del defaults["authorization-mode"]
     if ip_address(settings.ip_for_pods).is_loopback:  # not a valid address for an endpoint
         defaults["endpoint-reconciler-type"] = "none"
+    if not settings.watch_cache:
+        defaults["watch-cache"] = "false"
     if settings.runtime_config:
         defaults["runtime-config"] = settings.runtime_config
     if settings.encrypt is not None:
@@ -124,7 +126,6 @@ def _client(cluster: LocalCluster, component: str) -> Flags:
         "authentication-kubeconfig": kubeconfig,
         "authentication-skip-lookup": "true",  # the flags name the CA, and the ConfigMap with it may not exist yet
         "authorization-kubeconfig": kubeconfig,
-        "authorization-always-allow-paths": "",
         "leader-elect": "false",  # there is only one, which would wait for its predecessor's lease after a restart
     }
 

@@ -155,7 +155,9 @@ def test_renewed_certificates_are_served_without_a_restart(plane) -> None:
         layout.tls(name).cert.write_text("")
     plane.run(sys.executable, "-m", "ctl.local.service", "renew", str(layout.state_dir))
     plane.wait_for_status("addons", is_healthy=True)  # it compares each served certificate with its file
-    assert plane.ctl("exec", "daemonset/web", "--", "busybox", "cat", "/w/index.html") == "a\n"
+    # kube-apiserver closes its connections to kubelets when it first loads the new client certificate.
+    page = ("exec", "daemonset/web", "--", "busybox", "cat", "/w/index.html")
+    assert until(lambda: plane.ctl(*page), "exec", retry_on=AssertionError) == "a\n"
     assert layout.pid_file("apiserver").read_text() == pid
 
 
@@ -173,7 +175,7 @@ def test_another_host_joins_restarts_and_leaves(plane, hosts) -> None:
 
     assert until(page_of_worker, "the worker's pod", retry_on=(AssertionError, KeyError, ValueError)) == "b\n"
     assert "no response" not in worker.wait_for_status("control-plane", is_healthy=True)
-    plane.ctl("patch", "daemonset/web", "-p", '{"spec":{"template":{"spec":{"nodeName":"a"}}}}')
+    plane.ctl("delete", "daemonset/web", "--cascade=orphan")
     plane.ctl("delete", "pods", "--all", "--grace-period=1")
     assert "'ctl delete node b'" in worker.ctl("leave")
     plane.ctl("delete", "node", "b")
