@@ -64,7 +64,7 @@ def test_cluster(
     """
     command = [*words[1:]] if [*words[:1]] == ["--"] else [*words]
     shaping = {"--nodes": nodes > 1, "--node-spec": node_specs, "--snapshot": snapshot, "--save": save}
-    shaping["--kubernetes"] = kubernetes
+    shaping["--kubernetes"] = bool(kubernetes)
     if remove:
         refuse_with("--remove", {**shaping, "--no-containers": no_containers, "--envtest": envtest, "COMMAND": command})
         TemporaryCluster.remove(remove)

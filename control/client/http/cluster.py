@@ -7,6 +7,7 @@ and watches use JSON, because servers offer nothing else for them.
 import json
 import time
 from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Protocol
 
@@ -135,9 +136,12 @@ class HttpCluster:
         """Store a new object."""
         obj = _unpack(request.object)
         path = collection_path(KNOWN.by_message(obj), obj.metadata.namespace or request.namespace or "default")
-        return _object(
-            await self._request(_write("POST", path, obj, _write_options(request), metadata), timeout), type(obj)
-        )
+        call = _write("POST", path, obj, _write_options(request), metadata)
+        if isinstance(self._transport, BlockingTransport) and call.content_type == PROTOBUF:
+            # A command, not a component. In protobuf, an older server would silently drop the fields that it lacks.
+            query = [*call.query, ("fieldValidation", "Strict")]
+            call = replace(call, query=query, body=_encode_json(to_json(obj)), content_type=JSON)
+        return _object(await self._request(call, timeout), type(obj))
 
     async def Update(
         self, request: pb.UpdateRequest, timeout: float | None = None, metadata: Metadata = ()
