@@ -40,7 +40,6 @@ from protos.knarr import insight_pb2 as pb
 
 NORMAL_WAITING_REASONS = (*progress.NORMAL_WAITING_REASONS, "CrashLoopBackOff")
 """The reasons of a waiting container that do not indicate a failure to start."""
-NODES_HIDDEN = "You may not list nodes, so the reasons for each node are omitted."
 
 
 def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
@@ -77,13 +76,13 @@ def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placeme
         step = remedies.patch(pod, cluster, {"schedulerName": "default-scheduler"}, "use the default scheduler")
         return build_response(pod, text, ["The default scheduler ignores such pods."], [step])
     condition = meta.find_condition(pod.status.conditions, "PodScheduled")
-    may_fit = condition is None if placement is None else placement.decision.node is not None
+    may_fit = placement.decision.node is not None if placement else condition is None and "nodes" not in cluster.hidden
     if may_fit and progress.is_new(pod, cluster):
-        return progress.report(pod, "is waiting to be scheduled", [] if placement else [NODES_HIDDEN])
+        return progress.report(pod, "is waiting to be scheduled")
     if placement is None:
         message = condition.message if condition is not None else "the scheduler has not decided yet"
         text = f"{_name(pod)} is pending: {sentence(message)}"
-        return build_response(pod, text, [NODES_HIDDEN])
+        return build_response(pod, text, ["You may not list nodes, so the reasons for each node are omitted."])
     decision = placement.decision
     if not decision.verdicts:
         steps = [("ctl status", "check that the kubelet is running; it registers the node")]
