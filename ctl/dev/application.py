@@ -104,7 +104,7 @@ def load_application(
             fail("--image is for manifests: specify them with -f or -k")
         return _convert(project, sources)
     documents, releases = read_documents(choice.manifests, release, sources)
-    if not selection.files and not _images(documents) and (others := _alternatives(directory)):
+    if not selection.files and not _images(documents) and (others := _alternatives(directory, choice.manifests)):
         warn(f"there is no workload in {', '.join(map(relpath, choice.manifests))}.{others}")
     return replace(_with_builds(documents, project, selection.images, directory), releases=releases)
 
@@ -152,8 +152,8 @@ def _env_file_remedies(sources: set[Path]) -> list[str]:
     return remedies
 
 
-def _alternatives(directory: Path) -> str:
-    commands = [item.command for item in find_candidates(directory) if item.paths != (Path("skaffold.yaml"),)]
+def _alternatives(directory: Path, chosen: Sequence[str]) -> str:
+    commands = [item.command for item in find_candidates(directory) if item.files != [*map(relpath, chosen)]]
     return f" The project also has:{format_commands(commands)}" if commands else ""
 
 
@@ -178,7 +178,9 @@ def _render(
         if not documents and not rendered:
             profiles = (name for name, is_active in config.profiles.items() if not is_active)
             commands = format_commands([shlex.join(["ctl", "dev", "--profile", name]) for name in profiles])
-            others = f" Or choose a profile:{commands}" if commands else _alternatives(Path.cwd())
+            others = (
+                f" Or choose a profile:{commands}" if commands else _alternatives(Path.cwd(), [config.modules[-1].file])
+            )
             fail(f"{config.modules[-1].file} deploys nothing: list your manifests in it.{others}")
     except CtlError as err:
         if run_hooks or not pipeline.hooks_of("before render"):

@@ -108,8 +108,9 @@ deploy:
     releases:
     - {name: own, namespace: charted, chartPath: parts, setValueTemplates: {image: '{{.IMAGE_FULLY_QUALIFIED_site}}'}}
 """
+    same_port = "{resourceType: deployment, resourceName: web, port: 8000, localPort: 9300}"
     files = {
-        "skaffold.yaml": HEAD + config + FORWARD,
+        "skaffold.yaml": HEAD + config + FORWARD.replace("}]", f"}}, {same_port}]"),
         "Dockerfile": DOCKERFILE,
         "parts/Chart.yaml": "{apiVersion: v2, name: parts, version: 1.0.0}",
         "parts/templates/web.yaml": manifests(image="{{ .Values.image }}"),
@@ -118,6 +119,8 @@ deploy:
     helm = shutil.copy(shutil.which("helm"), host.home)
     with app.running(f"PATH={host.home}:{app.sh('echo $PATH').strip()} ctl dev") as output:
         app.expect_page(URL, "one")
+        output.expect("port 9300 is not available, so deployment/web gets port 9301")
+        app.expect_page("http://127.0.0.1:9301", "one")
         output.expect("web is ready")
         app.save("site/index.html", "two")
         output.expect("Synced site")

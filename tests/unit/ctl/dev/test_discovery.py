@@ -65,6 +65,12 @@ def test_otherwise_the_error_has_commands(files, command):
         plan_of(files)
 
 
+def test_a_choice_without_workloads_comes_with_the_other_candidates():
+    secret = "{apiVersion: v1, kind: Secret, metadata: {name: a}}"
+    plan = plan_of({"k8s/kustomization.yaml": "resources: [a.yaml]", "k8s/a.yaml": secret, "ops/a.yaml": pod("a")})
+    assert [line for line in plan["messages"] if "ctl dev" in line] == ["  ctl dev -f ops"]
+
+
 def test_a_missing_file_does_not_switch_a_run_to_another_application(shop):
     write({"compose.yaml": COMPOSE, "compose.dev.yaml": COMPOSE})
     selection = choose_files(Selection(), shop, set()).pin(Selection())
