@@ -93,7 +93,7 @@ def document_of(response: "InspectResponse") -> dict[str, Any]:
     return {
         "Id": image.id,
         "RepoTags": [*map(familiar, image.repo_tags)],
-        "RepoDigests": [*map(familiar, image.repo_digests)],
+        "RepoDigests": [*map(familiar, image.repo_digests or response.index_digests)],
         **{name: value for name, value in optional.items() if value},
         "Architecture": config.get("architecture", ""),
         "Os": config.get("os", ""),

@@ -87,6 +87,8 @@ class Images(images_pb2_grpc.ImagesServicer):
             manifest=manifest,
             target_digest=top.digest,
             target_size_bytes=top.size,
+            tagged_ns=self._store.table.images[image.id].tagged_ns,
+            index_digests=self._store.table.index_digests(image.id),
         )
 
     @translate_image_errors

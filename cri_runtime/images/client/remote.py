@@ -10,15 +10,15 @@ import os
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, quote, urlsplit
 
 from cri_runtime.images.client.auth import authorization
 from cri_runtime.images.client.bodies import chunks, read_bounded
-from cri_runtime.images.client.challenges import parse_challenges
+from cri_runtime.images.client.challenges import Challenge, parse_challenges
 from cri_runtime.images.client.responses import error_from_response, format_duration, retry_after_s
-from cri_runtime.images.client.session import Session, absolute
+from cri_runtime.images.client.session import Session, Token, absolute
 from cri_runtime.images.errors import ImageError, RegistryError, RegistryUnavailable
 from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, load_json
 from knarr.http_proxy import is_loopback, proxy_of, split_login
@@ -269,27 +269,45 @@ class Remote:
         headers: Mapping[str, str] | None,
         data: object,
     ) -> aiohttp.ClientResponse:
-        """Send a request. After a 401, authenticate and send it again.
+        """Send a request. If it needs a token or a newer one, authenticate and send it again.
 
         Ignore a 401 from another host, such as the storage to which the registry redirects.
         """
         scope = "|".join((actions, *sources, str(hash(self.endpoint.auth))))  # tokens differ by user
         key = (self.endpoint.api, self.repository, scope)
-        response = await self._send(method, url, self._authorization(key), headers, data)
-        if response.status in (400, 403) and data is None and self._session.token(key) and not self._has_new_token:
-            response.release()  # some registries respond like this to a token that they no longer accept
-            response = await self._send(method, url, None, headers, data)
-        if response.status != 401 or not self._is_same_origin(str(response.url)):
+        fixed = self.endpoint.auth.registry_token
+        token = Token(f"Bearer {fixed}", ()) if fixed else self._session.token(key)
+        is_inherited = not self._has_new_token
+        response = await self._send(method, url, token.header if token else None, headers, data)
+        if response.status < 400 or not self._is_same_origin(str(response.url)):
             return response
-        challenges = parse_challenges(response.headers.getall("Www-Authenticate", []))
-        response.close() if data is not None else response.release()
+        challenges: Sequence[Challenge] = parse_challenges(response.headers.getall("Www-Authenticate", []))
+        if token and _name_token_service(token.challenges) and _may_reject_token(response.status, is_inherited):
+            challenges = challenges if _name_token_service(challenges) else token.challenges
+        elif response.status != 401:
+            return response
+        with ExitStack() as cleanup:
+            cleanup.callback(response.release if data is None else response.close)
+            if response.status == 401 or data is None:
+                cleanup.close()
+            second = await self._send(method, url, await self._renew(key, challenges, actions, sources), headers, data)
+            if response.status == 401 or data is None or second.ok:
+                return second
+            second.close()  # the token was not the cause, and the first error may have ended the upload
+            cleanup.pop_all()
+            return response
+
+    async def _renew(
+        self, key: tuple[str, str, str], challenges: Sequence[Challenge], actions: str, sources: Sequence[str]
+    ) -> str | None:
+        """Replace the cached token, and return the new Authorization header."""
         self._session.cache_token(key, None)
         header, lifetime_s = await authorization(
             self._session, self.endpoint, challenges, self.repository, actions, sources
         )
-        self._session.cache_token(key, header, lifetime_s)
+        self._session.cache_token(key, Token(header, challenges) if header else None, lifetime_s)
         self._has_new_token = True
-        return await self._send(method, url, header, headers, data)
+        return header
 
     async def _send(
         self, method: str, url: str, authorization: str | None, headers: Mapping[str, str] | None, data: object
@@ -314,12 +332,6 @@ class Remote:
         if endpoint.scheme == "http" and other.scheme == "https" and not endpoint.port:
             return not other.port or other.port == 443
         return endpoint.scheme == other.scheme and _port(endpoint) == _port(other)
-
-    def _authorization(self, key: tuple[str, str, str]) -> str | None:
-        auth = self.endpoint.auth
-        if auth.registry_token:
-            return f"Bearer {auth.registry_token}"
-        return self._session.token(key)
 
     async def _error_from_response(
         self, response: aiohttp.ClientResponse, what: str, wait_s: float | None = None
@@ -391,3 +403,16 @@ async def _read_error_body(response: aiohttp.ClientResponse) -> bytes:
 
 
 __all__ = ["ATTEMPTS", "Remote", "Retries", "Session", "backoff_s", "read_bounded"]
+
+
+def _name_token_service(challenges: Sequence[Challenge]) -> bool:
+    return any(challenge.scheme == "bearer" and challenge.parameters.get("realm") for challenge in challenges)
+
+
+def _may_reject_token(status: int, is_inherited: bool) -> bool:
+    """Whether an error may mean that a token has expired, which registries report in many ways.
+
+    dockerd gets a new token for each transfer. So any error but a rate limit counts if the token ``is_inherited`` from
+    an earlier one.
+    """
+    return status in (400, 401, 403, 419, 498) or (is_inherited and status != 429)

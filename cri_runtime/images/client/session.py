@@ -9,13 +9,14 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urljoin, urlsplit
 
 from cri_runtime.images.client.bodies import IDENTITY_ENCODING
+from cri_runtime.images.client.challenges import Challenge
 from cri_runtime.images.client.trust import system_context
 from cri_runtime.images.errors import RegistryError, RegistryUnavailable
 from knarr.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
@@ -37,11 +38,18 @@ _SAFE_CHARACTERS = "%!$&'()*+,;=:@/?[]~#"
 """Characters that a URL may contain besides letters and digits. They are not quoted again."""
 
 
+class Token(NamedTuple):
+    """An Authorization header, and the challenges that it responds to."""
+
+    header: str
+    challenges: Sequence[Challenge]
+
+
 class Session:
     """HTTP connections, shared by all registries. Close it, or use it as a context manager."""
 
     def __init__(self) -> None:
-        self._tokens: dict[tuple[str, str, str], tuple[str, float]] = {}
+        self._tokens: dict[tuple[str, str, str], tuple[Token, float]] = {}
         self.schemes: dict[str, str] = {}
         """The detected scheme by ``host[:port]``, for hosts whose settings do not determine it."""
 
@@ -143,12 +151,12 @@ class Session:
             raise _proxy_refusal(url, proxy, login, response.status)
         return response
 
-    def token(self, key: tuple[str, str, str]) -> str | None:
-        """The cached Authorization header for ``key``; None if there is none, or if it has expired."""
+    def token(self, key: tuple[str, str, str]) -> Token | None:
+        """The cached token for ``key``; None if there is none, or if it has expired."""
         token, expires_at = self._tokens.get(key, (None, 0.0))
         return token if _now() < expires_at else None
 
-    def cache_token(self, key: tuple[str, str, str], token: str | None, lifetime_s: float = TOKEN_LIFETIME_S) -> None:
+    def cache_token(self, key: tuple[str, str, str], token: Token | None, lifetime_s: float = TOKEN_LIFETIME_S) -> None:
         """Cache a token; None removes it."""
         self._tokens = {other: entry for other, entry in self._tokens.items() if other != key and _now() < entry[1]}
         if token is not None:

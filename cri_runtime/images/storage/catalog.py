@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import Descriptor, parse_descriptor
+from cri_runtime.images.oci.manifest import INDEXES, Descriptor, parse_descriptor
 from knarr.files import replace_file
 
 _VERSION = 1
@@ -23,6 +23,8 @@ class ImageRow:
 
     manifest: Descriptor
     removed: bool = False
+    tagged_ns: int = 0
+    """When it last got a tag; 0 if it never did, or before this was recorded."""
 
 
 @dataclass(frozen=True)
@@ -63,6 +65,11 @@ class Table:
         """The sorted names of an image."""
         return sorted(name for name, row in self.names.items() if row.image_id == image_id)
 
+    def index_digests(self, image_id: Digest) -> list[str]:
+        """REPOSITORY@DIGEST for each tag of an image that refers to an index."""
+        targets = ((name, self.names[name].target) for name in self.names_of(image_id) if "@" not in name)
+        return sorted({f"{tag.rpartition(':')[0]}@{top.digest}" for tag, top in targets if top.media_type in INDEXES})
+
     @property
     def manifests_of_images(self) -> dict[Digest, Digest]:
         """Map the manifest of every image, and the manifest or index behind each of its names, to the image's id."""
@@ -83,6 +90,7 @@ class Table:
         manifest: Descriptor,
         names: Mapping[str, Descriptor],
         referrers: Iterable[ArtifactRow] = (),
+        tagged_ns: int = 0,
     ) -> "Table":
         """Add an image and names for it. A name that belonged to another image moves.
 
@@ -90,9 +98,9 @@ class Table:
         keeps its manifest: another manifest may list the same layers in another compression.
         """
         rows = {name: NameRow(image_id, target) for name, target in names.items()}
-        current = self.images.get(image_id, ImageRow(manifest)).manifest
+        current = self.images.get(image_id, ImageRow(manifest))
         artifacts = {**self.artifacts, **{row.manifest.digest: row for row in referrers}}
-        images = {**self.images, image_id: ImageRow(current)}
+        images = {**self.images, image_id: ImageRow(current.manifest, tagged_ns=tagged_ns or current.tagged_ns)}
         return replace(self, images=images, names={**self.names, **rows}, artifacts=artifacts)
 
     def with_artifact(self, row: ArtifactRow, names: Mapping[str, Descriptor]) -> "Table":
@@ -140,7 +148,7 @@ def load(path: Path) -> Table:
     if body.get("version") != _VERSION:
         raise ValueError(f"{path}: version {body.get('version')} of the catalog is not supported by this release")
     images = {
-        Digest(key): ImageRow(parse_descriptor(row["manifest"]), bool(row.get("removed")))
+        Digest(key): ImageRow(parse_descriptor(row["manifest"]), bool(row.get("removed")), row.get("tagged_ns", 0))
         for key, row in body["images"].items()
     }
     names = {
@@ -158,7 +166,8 @@ def save(path: Path, table: Table) -> None:
     body: dict[str, Any] = {
         "version": _VERSION,
         "images": {
-            str(key): {"manifest": row.manifest.to_json(), "removed": row.removed} for key, row in table.images.items()
+            str(key): {"manifest": row.manifest.to_json(), "removed": row.removed, "tagged_ns": row.tagged_ns}
+            for key, row in table.images.items()
         },
         "names": {
             name: {"image": str(row.image_id), "target": row.target.to_json()} for name, row in table.names.items()

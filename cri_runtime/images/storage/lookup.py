@@ -22,6 +22,18 @@ def find_name(table: Table, reference: str) -> str | None:
     return full if full in table.names else None
 
 
+def find_name_or_pinned(table: Table, reference: str) -> str | None:
+    """Like ``find_name``, but REPOSITORY@DIGEST also finds a tag of that repository whose target has the digest.
+
+    A loaded image gets no name with a digest, because such a name means that a registry has a copy.
+    """
+    if (name := find_name(table, reference)) or "@" not in reference:
+        return name
+    pinned = parse(reference)
+    tags = (tag for tag, row in table.names.items() if row.target.digest == pinned.digest)
+    return min((tag for tag in tags if parse(tag).name == pinned.name), default=None)
+
+
 def find_artifact(table: Table, reference: str) -> Digest | None:
     """Find an artifact by name, digest, or a unique prefix of its digest that is not also the prefix of an image id."""
     name = find_name(table, reference)
@@ -47,7 +59,7 @@ def find_image(table: Table, reference: str, removed: bool = False) -> Digest:
     for manifest, image_id in table.manifests_of_images.items():
         if reference == manifest and not table.images[image_id].removed:
             return image_id
-    name = find_name(table, reference)
+    name = find_name_or_pinned(table, reference)
     if name is not None and table.names[name].image_id in table.images:
         return table.names[name].image_id
     artifact = find_artifact(table, reference)

@@ -8,6 +8,7 @@ data, which the next sweep removes.
 
 import asyncio
 import logging
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -43,7 +44,7 @@ from cri_runtime.images.oci.manifest import (
 from cri_runtime.images.oci.reference import Reference, normalize
 from cri_runtime.images.storage import catalog
 from cri_runtime.images.storage.image import Artifact, DiskUsage, Image, Layer, Removal
-from cri_runtime.images.storage.lookup import find_artifact, find_image, find_name
+from cri_runtime.images.storage.lookup import find_artifact, find_image, find_name, find_name_or_pinned
 from cri_runtime.images.storage.snapshots import Snapshots
 from knarr.files import make_directory
 from knarr.tasks import in_thread, shielded
@@ -76,6 +77,11 @@ class ImageStore:
         self._images: dict[Digest, tuple[ImageConfig, tuple[Layer, ...]]] = {}
 
     # --- reading
+
+    @property
+    def table(self) -> catalog.Table:
+        """The current catalog, which is immutable."""
+        return self._table
 
     def get(self, reference: str, removed: bool = False) -> Image:
         """The image with this name, id, or unique prefix of an id.
@@ -122,7 +128,7 @@ class ImageStore:
 
     def top(self, reference: str, manifest: Descriptor) -> Descriptor:
         """The manifest or index behind ``reference`` if that is a name; else ``manifest``."""
-        name = find_name(self._table, reference)
+        name = find_name_or_pinned(self._table, reference)
         return self._table.names[name].target if name else manifest
 
     def target(self, name: Reference) -> Descriptor | None:
@@ -214,7 +220,7 @@ class ImageStore:
         async with self.holding([manifest.digest, image_id, *_layer_digests(layers)]):
             await self._unpack(layers)
             referrers = self._with_subject({manifest, *names.values()})
-            await self._commit(lambda table: table.with_image(image_id, manifest, names, referrers))
+            await self._commit(lambda table: table.with_image(image_id, manifest, names, referrers, _tag_time(names)))
         return self._image(image_id)
 
     def _with_subject(self, documents: Iterable[Descriptor]) -> list[catalog.ArtifactRow]:
@@ -275,7 +281,7 @@ class ImageStore:
                 return table.with_artifact(table.artifacts[image_id], names)
             if image_id not in table.images or table.images[image_id].removed:
                 raise ImageNotFound(image_id)
-            return table.with_image(image_id, table.images[image_id].manifest, names)
+            return table.with_image(image_id, table.images[image_id].manifest, names, tagged_ns=_tag_time(names))
 
         await self._commit(change)
 
@@ -487,6 +493,10 @@ class ImageStore:
             )
         rows = zip(document.layers, config.diff_ids, chain_ids(config.diff_ids), strict=True)
         return tuple(Layer(*row) for row in rows)
+
+
+def _tag_time(names: Iterable[str]) -> int:
+    return time.time_ns() if any("@" not in name for name in names) else 0
 
 
 def _row(manifest: Descriptor, document: Manifest | Index) -> catalog.ArtifactRow:

@@ -9,17 +9,18 @@ file as a blob, then reads the index to find the images. A sweep removes the oth
 import posixpath
 import tarfile
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from cri_runtime.images.content.blobs import ALGORITHMS
 from cri_runtime.images.content.graph import content_of
-from cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, InvalidReference, UnsafeLayer
+from cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, UnsafeLayer
 from cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
 from cri_runtime.images.layers.validation import BoundedTarInfo
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import (
+    INDEXES,
     MANIFEST_BYTES_MAX,
     OCI_CONFIG,
     OCI_INDEX,
@@ -37,11 +38,15 @@ from cri_runtime.images.oci.manifest import (
 )
 from cri_runtime.images.oci.reference import normalize, parse
 from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.lookup import find_name_or_pinned
 from cri_runtime.images.storage.store import ImageStore
 from knarr.tasks import in_thread
 
 _REF_NAME = "org.opencontainers.image.ref.name"
 _FULL_NAME = "io.containerd.image.name"
+_INDEX = "dev.knarr.image.index"
+"""The digest of the index behind a name. The entry itself is the image's manifest, because the store may lack the
+index's other platforms, and some programs refuse an incomplete index."""
 _REFERRERS_TAG_PREFIXES = tuple(f"{algorithm}-" for algorithm in ALGORITHMS)
 _LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
 _ENTRIES_MAX = 100_000
@@ -52,13 +57,14 @@ _ENTRIES_MAX = 100_000
 
 @dataclass(frozen=True)
 class _SaveEntry:
-    """An image or artifact to save, with the names to save it under (full, with tag)."""
+    """An image or artifact to save, with the full names to save it under."""
 
     manifest: Descriptor
     image: Image | None
     digests: frozenset[Digest]
     """The blobs to save for it."""
-    names: tuple[str, ...] = ()
+    names: Mapping[str, Descriptor] = field(default_factory=dict)
+    """Each with the manifest or index behind it."""
 
 
 def select_for_save(store: ImageStore, references: Sequence[str], referrers: bool = False) -> list[_SaveEntry]:
@@ -71,10 +77,14 @@ def select_for_save(store: ImageStore, references: Sequence[str], referrers: boo
     for reference in references:
         artifact = store.maybe_artifact(reference)
         item = _artifact(store, artifact.manifest) if artifact else _image(store.get(reference))
-        known = artifact.names if artifact else store.get(reference).repo_tags
-        names = tuple(name for name in known if "@" not in name and _resolves_to(reference, name))
-        existing = selected.get(item.manifest.digest, item)
-        selected[item.manifest.digest] = replace(item, names=tuple(sorted({*existing.names, *names})))
+        item = selected.get(item.manifest.digest, item)
+        name = find_name_or_pinned(store.table, reference)
+        if name and (item.image or "@" not in name):
+            top = store.top(name, item.manifest)
+            documents = content_of(store.blobs, top).documents if top.media_type in INDEXES else []
+            digests = item.digests | {document.digest for document in documents}
+            item = replace(item, names={**item.names, name: top}, digests=digests)
+        selected[item.manifest.digest] = item
     if not referrers:
         return [*selected.values()]
     subjects = [*selected]
@@ -95,13 +105,6 @@ def _artifact(store: ImageStore, manifest: Descriptor) -> _SaveEntry:
     return _SaveEntry(manifest, None, frozenset(content_of(store.blobs, manifest).digests))
 
 
-def _resolves_to(reference: str, name: str) -> bool:
-    try:
-        return str(normalize(reference)) == name
-    except InvalidReference:
-        return False
-
-
 def save(store: ImageStore, images: Sequence[_SaveEntry], docker: bool) -> Iterator[bytes]:
     """Stream the archive in chunks. The same images produce the same bytes. Raises OSError."""
     yield from _file("oci-layout", _LAYOUT)
@@ -119,8 +122,10 @@ def _index(images: Sequence[_SaveEntry]) -> bytes:
     entries: list[dict[str, Any]] = []
     for named in images:
         descriptor = named.manifest.to_json()
-        for name in named.names:
-            annotations = {**named.manifest.annotations, _FULL_NAME: name, _REF_NAME: parse(name).tag}
+        for name, top in sorted(named.names.items()):
+            annotations = {**named.manifest.annotations, _FULL_NAME: name}
+            annotations |= {_REF_NAME: tag} if (tag := parse(name).tag) else {}
+            annotations |= {_INDEX: top.digest} if named.image and top.media_type in INDEXES else {}
             entries.append({**descriptor, "annotations": annotations})
         if not named.names:
             entries.append(descriptor)
@@ -131,7 +136,7 @@ def _docker_manifest(images: Sequence[_SaveEntry]) -> bytes:
     entries = [
         {
             "Config": _path(named.image.id),
-            "RepoTags": [parse(name).familiar for name in named.names] or None,
+            "RepoTags": [parse(name).familiar for name in sorted(named.names) if "@" not in name] or None,
             "Layers": [_path(layer.descriptor.digest) for layer in named.image.layers],
         }
         for named in images
@@ -181,9 +186,9 @@ async def load(store: ImageStore, archive: Path) -> list[str]:
     """
     async with store.holding():
         files = await in_thread(_ingest, store, archive)
-        loaded = []
+        loaded: list[str] = []
         images = await in_thread(_images, store, files)
-        in_archive = {manifest.digest for manifest, _ in images}
+        in_archive = {top.digest for manifest, names in images for top in (manifest, *names.values())}
         for manifest, names in images:
             try:
                 document = parse_document(store.blobs.read(manifest.digest), manifest.media_type)
@@ -192,9 +197,9 @@ async def load(store: ImageStore, archive: Path) -> list[str]:
                     await store.add_artifact(manifest, dict.fromkeys(names, manifest))
                     loaded += names or [manifest.digest]
                     continue
-                image = await store.add(manifest, dict.fromkeys(names, manifest))
+                image = await store.add(manifest, names)
             except ImageError as err:
-                raise InvalidArchive(f"the archive's image {names or manifest.digest}: {err}") from err
+                raise InvalidArchive(f"the archive's image {[*names] or manifest.digest}: {err}") from err
             loaded += names or [image.id]
         return loaded
 
@@ -247,7 +252,8 @@ def _ingest_file(store: ImageStore, tar: tarfile.TarFile, entry: tarfile.TarInfo
         return writer.commit()
 
 
-_NamedImage = tuple[Descriptor, list[str]]
+_NamedImage = tuple[Descriptor, dict[str, Descriptor]]
+"""A manifest, and its names with the manifest or index behind each."""
 
 
 def _images(store: ImageStore, files: _Files) -> list[_NamedImage]:
@@ -283,9 +289,23 @@ def _layout_images(store: ImageStore, index: object) -> Iterator[_NamedImage]:
         if listed_descriptor.annotations.get(_REF_NAME, "").startswith(_REFERRERS_TAG_PREFIXES):
             continue  # an index of the referrers tag schema: not needed, since the manifests have their subjects
         descriptor = _manifest_of(store, listed_descriptor)
-        names = _annotated_names(parse_descriptor(entry).annotations)
-        by_digest.setdefault(descriptor.digest, (descriptor, []))[1].extend(names)
+        top = _top_of(store, listed_descriptor, descriptor)
+        names = dict.fromkeys(_annotated_names(listed_descriptor.annotations, top.digest), top)
+        by_digest.setdefault(descriptor.digest, (descriptor, {}))[1].update(names)
     yield from by_digest.values()
+
+
+def _top_of(store: ImageStore, entry: Descriptor, manifest: Descriptor) -> Descriptor:
+    """The index through which an entry refers to the image of ``manifest``; without one, ``manifest``."""
+    digest = Digest(entry.annotations.get(_INDEX, entry.digest))
+    if digest == manifest.digest or digest not in store.blobs or store.blobs.size(digest) > MANIFEST_BYTES_MAX:
+        return manifest
+    data = store.blobs.read(digest)
+    index = Descriptor(parse_document(data, OCI_INDEX).media_type, digest, len(data))
+    image = parse_document(store.blobs.read(manifest.digest), manifest.media_type)
+    # By the config, because the index may list the same image in another compression.
+    is_listed = isinstance(image, Manifest) and image.config.digest in content_of(store.blobs, index).seen
+    return index if is_listed else manifest
 
 
 def _manifest_of(store: ImageStore, descriptor: Descriptor) -> Descriptor:
@@ -300,12 +320,14 @@ def _manifest_of(store: ImageStore, descriptor: Descriptor) -> Descriptor:
     raise InvalidManifest("the archive's indexes are nested too deeply")
 
 
-def _annotated_names(annotations: Mapping[str, str]) -> list[str]:
+def _annotated_names(annotations: Mapping[str, str], digest: Digest) -> list[str]:
     """The image name in the annotations of an index entry: a full name, or a reference name if it is not just a tag."""
     name = annotations.get(_FULL_NAME) or annotations.get(_REF_NAME, "")
     if _FULL_NAME not in annotations and not (":" in name or "/" in name):
         return []
-    return [str(normalize(name))]
+    reference = normalize(name)
+    is_pinned_tag = reference.tag and reference.digest == digest  # the digest then finds the image through its tag
+    return [f"{reference.name}:{reference.tag}" if is_pinned_tag else str(reference)]
 
 
 def _docker_images(store: ImageStore, files: _Files, body: object) -> Iterator[_NamedImage]:
@@ -320,7 +342,8 @@ def _docker_images(store: ImageStore, files: _Files, body: object) -> Iterator[_
         data = manifest.to_bytes()
         digest = store.blobs.put(data)
         names = [str(normalize(str(tag))) for tag in list_in(entry, "RepoTags")]
-        yield Descriptor(OCI_MANIFEST, digest, len(data)), names
+        descriptor = Descriptor(OCI_MANIFEST, digest, len(data))
+        yield descriptor, dict.fromkeys(names, descriptor)
 
 
 def _member(store: ImageStore, files: _Files, path: object, media_type: str) -> Descriptor:

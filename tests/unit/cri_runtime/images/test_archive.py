@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.errors import InvalidArchive, InvalidManifest
+from cri_runtime.images.errors import ImageNotFound, InvalidArchive, InvalidManifest
 from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import ImageConfig
+from cri_runtime.images.oci.manifest import OCI_INDEX, ImageConfig, Platform
 from cri_runtime.images.storage.store import ImageStore
 from cri_runtime.images.transfer import archive
 
@@ -113,3 +113,29 @@ async def test_random_bytes_are_refused(store: ImageStore, tmp_path: Path) -> No
     (tmp_path / "noise").write_bytes(os.urandom(5000))
     with pytest.raises(InvalidArchive, match="not an image archive"):
         await archive.load(store, tmp_path / "noise")
+
+
+@pytest.mark.parametrize("name", ["pinned:1", "pinned:1@{}", "pinned@{}"])
+async def test_a_loaded_image_keeps_the_digest_of_its_index_on_every_node(
+    name: str, store: ImageStore, add: Make, tar: Make, e: Make, tmp_path: Path
+) -> None:
+    image = await add()
+    here = image.manifest.to_json() | {"platform": {"os": "linux", "architecture": Platform.host().architecture}}
+    absent = here | {"digest": Digest.of(b""), "platform": {"os": "linux", "architecture": "s390x"}}
+    index = json.dumps({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [absent, here]}).encode()
+    digest = Digest.of(index)
+    entry = {"mediaType": OCI_INDEX, "digest": digest, "size": len(index)}
+    entry["annotations"] = {"io.containerd.image.name": name.format(digest)}
+    blobs = [index, *map(store.blobs.read, (image.id, image.manifest.digest, image.layers[0].descriptor.digest))]
+    files = {f"blobs/sha256/{Digest.of(data).hex}": data for data in blobs}
+    files |= {"oci-layout": b"{}", "index.json": json.dumps({"manifests": [entry]}).encode()}
+    (path := tmp_path / "x.tar").write_bytes(tar(*(e(*file) for file in files.items())))
+    for node in ("first", "second"):
+        names = await archive.load(ImageStore(tmp_path / node), path)
+        restarted = ImageStore(tmp_path / node)
+        await restarted.sweep()
+        assert restarted.get(f"pinned@{digest}").id == restarted.get(f"pinned:2@{digest}").id == image.id
+        assert restarted.get(image.id).is_own == (":1" in name)  # so the kubelet does not collect it
+        with pytest.raises(ImageNotFound):
+            restarted.get(f"another@{digest}")
+        save(restarted, path, *names)

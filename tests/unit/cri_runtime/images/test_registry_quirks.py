@@ -7,6 +7,7 @@ import asyncio
 import gzip
 import json
 import random
+import secrets
 import zlib
 from collections.abc import Awaitable, Callable
 from email.utils import formatdate
@@ -446,9 +447,13 @@ async def test_a_foreign_layer_is_pulled_from_its_url_and_not_pushed(
         assert descriptor.digest not in {p.id for p in seen}
 
 
-@pytest.mark.parametrize("status", [400, 401, 403])
+@pytest.mark.parametrize(
+    ("status", "header"),
+    [(401, 'Bearer realm="/token"'), (401, 'Bearer error="invalid_token"'), (401, 'Basic realm="a"')]
+    + [(status, "") for status in (400, 401, 403, 404, 500)],
+)
 async def test_a_token_that_the_registry_no_longer_accepts_is_replaced(
-    status: int, add: Make, store: ImageStore, tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
+    status: int, header: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     issued, refused = [], []
 
@@ -461,7 +466,9 @@ async def test_a_token_that_the_registry_no_longer_accepts_is_replaced(
             return await handler(request)
         refused.extend([token] if token else [])
         challenge = {"WWW-Authenticate": f'Bearer realm="http://{request.host}/token"'}
-        return web.Response(status=status if token else 401, headers=challenge if not token or status == 401 else {})
+        if token:
+            return web.Response(status=status, headers={"WWW-Authenticate": header} if header else {})
+        return web.Response(status=401, headers=challenge)
 
     await add("docker.io/library/kubia:latest")
     async with faulty(tmp_path / "r", plain) as direct, faulty(tmp_path / "r", guard) as address, Session() as session:
@@ -472,6 +479,29 @@ async def test_a_token_that_the_registry_no_longer_accepts_is_replaced(
             issued.extend(["another"] * is_revoked)
             await puller.pull(f"{address}/k")
     assert refused == ["token-0"]  # one that has expired is not sent
+
+
+@pytest.mark.parametrize("status", [400, 401, 403])
+async def test_a_token_that_expires_during_a_transfer_is_replaced(
+    status: int, add: Make, store: ImageStore, tmp_path: Path, faulty: Any
+) -> None:
+    first_uses = {}
+
+    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+        """A token expires between the blobs and the manifest."""
+        if request.path == "/token":
+            return web.json_response({"token": secrets.token_hex()})
+        if not (token := request.headers.get("Authorization", "").removeprefix("Bearer ")):
+            return web.Response(status=401, headers={"WWW-Authenticate": 'Bearer realm="/token"'})
+        if first_uses.setdefault(token, "/blobs/" in request.path) == ("/blobs/" in request.path):
+            return await handler(request)
+        return web.Response(status=status)
+
+    image, other = await add("docker.io/library/kubia:latest"), ImageStore(tmp_path / "o")
+    async with faulty(tmp_path / "r", guard) as address, Session() as session:
+        await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
+        await Puller(other, Registries(), session).pull(f"{address}/k")
+    assert other.get(f"{address}/k").id == image.id
 
 
 async def test_a_failed_pull_reports_each_mirror_and_the_proxy(
