@@ -45,7 +45,8 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
         because(f"Volume {v.metadata.name} does not match: {claims.mismatch_reason(v, claim)}.") for v in volumes
     ]
     users = _users_of(claim, cluster)
-    if actions.reason == "ExternalProvisioning" and any(progress.is_new(obj, cluster) for obj in (claim, *users)):
+    is_new = progress.is_new(claim, cluster) or any(progress.is_new(pod, cluster) for pod in users)
+    if actions.reason == "ExternalProvisioning" and is_new:
         return progress.report(claim, "is waiting for its volume to be provisioned")
     if actions.reason == "WaitForFirstConsumer":
         if not users:

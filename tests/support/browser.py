@@ -47,6 +47,7 @@ class Browser:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        await self._socket.close()
         self._reader.cancel()
         await self._http.close()
         self._process.terminate()

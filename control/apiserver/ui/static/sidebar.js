@@ -12,7 +12,7 @@ export function drawSidebar(projects) {
   const isListed = (kind) => byId("kind").value === kind && currentRoute()[0] !== PROJECT;
   const view = ([kind, label]) => link(`#/resources/${kind}`, isListed(kind), {}, label);
   const kinds = Object.entries(KINDS).filter(([kind]) => discovered.has(kind));
-  reconcile(byId("links"), [view(["", "Overview"]), ...projects.flatMap((project) => projectLinks(project, projects)), el("span", { class: "group" }, "Cluster"), ...kinds.map(view)]);
+  reconcile(byId("links"), [view(["", "Dashboard"]), ...projects.flatMap((project) => projectLinks(project, projects)), el("span", { class: "group" }, "Cluster"), ...kinds.map(view)]);
 }
 
 function projectLinks(project, all) {
