@@ -17,7 +17,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 from support.browser import PROGRAM, Browser  # noqa: E402
 
 IMAGE = ROOT / "docs" / "images" / "web-ui.png"
-WIDTH, HEIGHT, BYTES_MAX = 1180, 820, 100_000
+WIDTH, HEIGHT, BYTES_MAX = 1280, 760, 100_000
 SERVER = ["python3", "-m", "http.server", "8080"]
 CRASH = ["python3", "-c", "import os; os.environ['SMTP_HOST']"]
 APPS = {"frontend": (4, SERVER), "api": (3, SERVER), "db": (1, SERVER), "mailer": (1, CRASH)}

@@ -43,7 +43,8 @@ const OVERVIEWS = { pods: ofPod, nodes: ofNode, services: ofService, ingresses: 
 /** The status, its reasons, and the next steps. The server's explanation (`insight`) takes precedence over the UI's own. */
 function statusBlock(state, insight) {
   const next = state.next && el("p", { class: "next" }, el("b", {}, "Next: "), state.next);
-  const { isProblem, summary, lastLine } = insight.why ?? {};
+  const { isProblem, isProgressing, summary, lastLine } = insight.why ?? {};
+  if (isProgressing) return [el("p", { class: "summary", "data-health": "starting" }, summary), reasons(insight)];
   const health = isProblem && state.health === "ready" ? "failing" : state.health;
   const detail = isProblem ? !summary.includes(lastLine) && `The last line of its log: ${lastLine}` : state.detail;
   return [
