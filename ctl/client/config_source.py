@@ -201,7 +201,7 @@ def _identity(source: Source) -> tuple[object, ...]:
     target = target_in(source.files[0], source.config, source.name)
     login, access = target.login, target.tls or target.login
     if login is not None:  # one config may embed the files that another names
-        login = replace(login, ca=None, cert=None, key=None)
+        login = replace(login, ca=None, cert=None, key=None, directory=Path())
     return target.server, target.namespace, target.act_as, login, access and access.cert and read_file(access.cert)
 
 

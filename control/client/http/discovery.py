@@ -1,6 +1,6 @@
 """Reads the aggregated discovery documents of a server. Pure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from control.api.codec import from_json
@@ -37,17 +37,19 @@ def _resource(api_version: str, entry: dict[str, Any]) -> pb.Resource:
 
 
 def synthesize_definitions(
-    resources: Iterable[pb.Resource], defined: Iterable[str]
+    resources: Sequence[pb.Resource], defined: Iterable[str]
 ) -> Iterator[CustomResourceDefinition]:
     """Synthesize definitions for kinds that are neither built in nor ``defined``: those of aggregated API servers.
 
     They allow any field, since only the other server knows the schema.
     """
-    known = set(defined)
+    # An older server also has beta versions of built-in kinds. They are the same objects.
+    built_in = (resource for resource in resources if resource.message)
+    known = {*defined, *(f"{item.plural}.{item.type.api_version.rpartition('/')[0]}" for item in built_in)}
     for resource in resources:
         group, _, version = resource.type.api_version.rpartition("/")
         name = f"{resource.plural}.{group}"
-        if resource.message or not group or name in known:
+        if not group or name in known:
             continue
         known.add(name)
         names = {
