@@ -17,7 +17,7 @@ class Filters:
         self._values = {name: items for name, items in values.items() if items}
 
     @classmethod
-    def parse(cls, text: str, allowed: Collection[str]) -> "Filters":
+    def parse(cls, text: str, allowed: Collection[str], ignores_others: bool = False) -> "Filters":
         """Read ``{"name": ["value"]}`` or ``{"name": {"value": true}}``. Raises BadRequest."""
         try:
             document = json.loads(text or "{}") or {}
@@ -29,7 +29,9 @@ class Filters:
         ):
             raise BadRequest("invalid filter")
         for name in values.keys() - set(allowed):
-            raise BadRequest(f"invalid filter '{name}'")
+            if not ignores_others:
+                raise BadRequest(f"invalid filter '{name}'")
+            del values[name]
         return cls(values)
 
     def __contains__(self, name: str) -> bool:
@@ -63,9 +65,9 @@ class Filters:
             raise BadRequest(f"invalid filter '{name}=[{' '.join(self.get(name))}]'")
         return values == {"true"} if values else None
 
-    def until(self) -> int:
-        """Return the ``until`` filter in nanoseconds, or a time in the far future if unset. Raises BadRequest."""
-        return min(map(parse_time, self.get("until")), default=1 << 63)
+    def until(self, name: str = "until") -> int:
+        """Return the time of a filter in nanoseconds, or a time in the far future if unset. Raises BadRequest."""
+        return min(map(parse_time, self.get(name)), default=1 << 63)
 
 
 def regex_search(pattern: str, text: str) -> bool:
@@ -89,7 +91,8 @@ def parse_time(text: str) -> int:
         return int(match[1]) * 10**9 + int((match[2] or "").ljust(9, "0"))
     try:
         if re.match(r"\d{4}-", text):
-            return round(datetime.fromisoformat(text).timestamp() * 10**6) * 1000
+            with_time = re.sub(r"^(\d{4}-\d\d-\d\d)(?=[Z+-])", r"\1T00:00", text)  # a date may have a zone
+            return round(datetime.fromisoformat(with_time).timestamp() * 10**6) * 1000
         return time.time_ns() - parse_duration(text)
     except ValueError:
         raise BadRequest(f'failed to parse value as time or duration: "{text}"') from None

@@ -133,12 +133,11 @@ async def prune(request: web.Request) -> web.Response:
     """Remove entries of the build cache."""
     from cri_runtime.engine.build import cache
 
-    filters = filters_of(request, ("until", "id", "type"))
+    filters = filters_of(request, cache.PRUNE_FILTERS)
     pruning = cache.PruneOptions(
         bool_param(request, "all"),
-        filters.until() / 10**9,
-        filters.get("id"),
-        filters.get("type"),
+        min(filters.until(), filters.until("unused-for")) / 10**9,
+        cache.convert_filters(filters),
         int_param(request, "reserved-space") or int_param(request, "keep-storage") or 0,
         int_param(request, "max-used-space") or 0,
         int_param(request, "min-free-space") or 0,

@@ -217,7 +217,8 @@ async def diagnose(request: web.Request) -> web.Response:
 
 @routes.get("/events")
 async def follow_events(request: web.Request) -> web.StreamResponse:
-    filters, lines = filters_of(request, events.FILTERS), JsonLinesResponse(request)
+    filters = Filters.parse(request.query.get("filters", ""), events.FILTERS, ignores_others=True)  # as dockerd does
+    lines = JsonLinesResponse(request)
     since, until = (parse_time(text) if (text := request.query.get(name)) else None for name in ("since", "until"))
     if since and until and since > until:
         raise BadRequest(f"`since` time ({request.query['since']}) cannot be after `until` time")

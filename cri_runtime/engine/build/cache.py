@@ -1,11 +1,63 @@
 """The build cache, for ``docker builder prune`` and ``docker buildx du``."""
 
+import re
 import shutil
-from collections.abc import Collection, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import product
 
 from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.filters import Filters, regex_search
 from protos.knarr import images_pb2 as pb
+
+FIELDS = ("id", "parent", "type", "description", "inuse", "shared", "private")
+PRUNE_FILTERS = (*FIELDS, "until", "unused-for", "label", "label!")
+"""Entries have no labels. dockerd ignores these two filters, which ``docker system prune`` sends to every route."""
+ID_LENGTH = 25
+"""The length of IDs in BuildKit's API."""
+
+
+@dataclass(frozen=True)
+class Condition:
+    """A condition of BuildKit's filters: ``FIELD==VALUE``, ``FIELD!=VALUE``, ``FIELD~=REGEX``, or just ``FIELD``."""
+
+    field: str
+    operator: str = ""
+    value: str = ""
+
+    def holds(self, entry: pb.CacheEntry) -> bool:
+        """Pure: whether an entry meets it. Entries have no description or parents, and are never reported as in use."""
+        is_mutable = entry.is_mount or entry.is_context
+        flags = {"shared": entry.is_shared, "private": not entry.is_shared, "inuse": False}
+        flags |= {"mutable": is_mutable, "immutable": not is_mutable}
+        texts = {"id": [entry.id, entry.id[:ID_LENGTH]], "type": [type_of(entry)]}.get(self.field, [])
+        if self.field in flags:
+            matches = self.value in (("", "true") if flags[self.field] else ("false",))
+        elif self.operator == "~=":
+            matches = any(regex_search(self.value, text) for text in texts)
+        else:
+            matches = self.value in texts if self.operator else bool(texts)
+        return matches != (self.operator == "!=")
+
+
+def parse_buildkit_filters(texts: Iterable[str]) -> list[list[Condition]]:
+    """Pure: read filters whose conditions are separated by commas. Raises BadRequest."""
+
+    def parse(text: str) -> Condition:
+        if not (match := re.fullmatch(r"([\w.-]+)(?:([=!~]=)(.*))?", text.strip())):
+            raise BadRequest(f"invalid filter '{text}': expected FIELD, FIELD==VALUE, FIELD!=VALUE or FIELD~=REGEX")
+        return Condition(match[1], match[2] or "", (match[3] or "").strip('"'))
+
+    return [[*map(parse, re.findall(r'(?:"[^"]*"|[^,])+', text))] for text in texts]
+
+
+def convert_filters(filters: Filters) -> list[tuple[Condition, ...]]:
+    """Pure: the filters of ``POST /build/prune`` as conditions."""
+    alternatives = (
+        [Condition(name, "~=" if name == "id" else "==", value) for value in filters.get(name)] for name in FIELDS
+    )
+    return [*product(*filter(None, alternatives))]
 
 
 @dataclass(frozen=True)
@@ -16,9 +68,8 @@ class PruneOptions:
     """Include shared entries, whose removal frees no space."""
     before_s: float = float("inf")
     """Only those that no build has used since then."""
-    ids: Collection[str] = ()
-    """Only those whose id begins with one of these."""
-    types: Collection[str] = ()
+    filters: Sequence[Sequence[Condition]] = ()
+    """Only those that meet all conditions of one of these."""
     reserved_bytes: int = 0
     """Stop when the cache has shrunk to this size."""
     used_bytes_max: int = 0
@@ -44,8 +95,7 @@ class PruneOptions:
         return (
             (self.everything or not entry.is_shared)
             and entry.used_s <= self.before_s
-            and entry.id.startswith(tuple(self.ids) or "")
-            and (not self.types or type_of(entry) in self.types)
+            and any(all(condition.holds(entry) for condition in group) for group in self.filters or [()])
         )
 
 

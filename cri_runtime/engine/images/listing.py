@@ -9,11 +9,12 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.images.names import find, inspect, report_removal
+from cri_runtime.engine.model.views import timestamp
 from cri_runtime.images.docker_format import document_of, familiar, filter_images
 from cri_runtime.images.errors import ImageInputError
 from protos.knarr import images_pb2 as pb
 
-LIST_FILTERS = ("before", "dangling", "label", "reference", "since", "until")
+LIST_FILTERS = ("before", "dangling", "label", "label!", "reference", "since", "until")
 PRUNE_FILTERS = ("dangling", "label", "label!", "until")
 _CONFIG: dict[str, Any] = {
     **dict.fromkeys(("Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "Volumes")),
@@ -85,7 +86,7 @@ async def document(engine: Engine, name: str, version: Version) -> dict[str, Any
         **fields,
         "Config": {**(_CONFIG_BEFORE_1_50 if version < (1, 50) else _CONFIG), **fields["Config"]},
         "GraphDriver": {"Data": None, "Name": "overlayfs"},
-        "Metadata": {"LastTagTime": "0001-01-01T00:00:00Z"},
+        "Metadata": {"LastTagTime": timestamp(response.tagged_ns)},
     }
 
 

@@ -11,7 +11,8 @@ from cri_runtime.engine.model.docker_types import (
     HostConfig,
 )
 from cri_runtime.engine.model.record import Container, Document, Mount
-from cri_runtime.engine.model.settings import parse_port
+from cri_runtime.engine.model.settings import parse_port, security_options
+from cri_runtime.pod.system_paths import MASKED, READONLY
 from knarr.units import human_duration
 from protos.knarr.pods_pb2 import ContainerLayout
 
@@ -94,6 +95,13 @@ def _host_config(host: HostConfig) -> Document:
         fields["Mounts"] = [*map(_omit_empty, host["Mounts"])]
     if host["Init"] is None:
         del fields["Init"]
+    if host["MemorySwappiness"] == -1:  # clients send these values for "not set"
+        fields["MemorySwappiness"] = None
+    if (host["PidsLimit"] or 0) <= 0:
+        fields["PidsLimit"] = None
+    if not host["Privileged"] and security_options(host).get("systempaths") != "unconfined":
+        defaults = {"MaskedPaths": MASKED, "ReadonlyPaths": READONLY}
+        fields |= {name: [*paths] for name, paths in defaults.items() if fields[name] is None}
     return fields
 
 
@@ -193,7 +201,7 @@ def check_filters(filters: Filters) -> None:
         for value in set(filters.get(name)) - set(known):
             raise BadRequest(f"invalid filter '{name}={value}': must be one of {', '.join(known)}")
     for value in filters.get("exited"):
-        if not value.isdecimal():
+        if not value.removeprefix("-").isdecimal():
             raise BadRequest(f"invalid filter 'exited={value}'")
 
 

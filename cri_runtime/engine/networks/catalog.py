@@ -10,7 +10,7 @@ import secrets
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from ipaddress import ip_network
 from pathlib import Path
 
@@ -51,7 +51,8 @@ class Catalog:
         if config["pod_cidr"] and not overlap(ip_network(config["pod_cidr"]), [*map(ip_network, self.cluster)]):
             self.cluster.insert(0, config["pod_cidr"])
         self.bridges = Bridges(Path(config["state"]) / USER_BRIDGES, self.cluster)
-        self._by_name = {name: predefined(name) for name in PREDEFINED}
+        set_up_at = Path(config["root"]).stat().st_mtime_ns  # these networks exist since the runtime was set up
+        self._by_name = {name: replace(predefined(name), created_at=set_up_at) for name in PREDEFINED}
         self.unreadable: list[str] = []
         """The files of damaged records."""
         self._lock = asyncio.Lock()  # held while a bridge is created or removed

@@ -12,7 +12,7 @@ import json
 import time
 from base64 import b64encode
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
@@ -214,17 +214,16 @@ class _Services:
         return bk.Workers(workers=[worker])
 
     async def _disk_usage(self, request: bk.DiskUsageRequest, call: Call) -> bk.DiskUsage:
-        filters = _parse_filters(request.filters)
-        selection = cache.PruneOptions(True, time.time() - request.unused_ns / 10**9, filters["id"], filters["type"])
+        filters = cache.parse_buildkit_filters(request.filters)
+        selection = cache.PruneOptions(True, time.time() - request.unused_ns / 10**9, filters)
         return bk.DiskUsage(records=map(_record, filter(selection.selects, await cache.entries(self._engine))))
 
     async def _prune(self, request: bk.PruneRequest, call: Call) -> None:
-        filters = _parse_filters(request.filters)
+        filters = cache.parse_buildkit_filters(request.filters)
         pruning = cache.PruneOptions(
             request.all,
             time.time() - request.unused_ns / 10**9,
-            filters["id"],
-            filters["type"],
+            filters,
             request.reserved_bytes,
             request.used_bytes_max,
             request.free_bytes_min,
@@ -247,21 +246,10 @@ class _Tunnel(asyncio.Queue[bytes]):
     abort = close
 
 
-def _parse_filters(texts: Iterable[str]) -> dict[str, list[str]]:
-    """The values of the filters ``id`` and ``type`` for the cache. Raises BadRequest for any other filter."""
-    filters: dict[str, list[str]] = {"id": [], "type": []}
-    for text in (part for group in texts for part in group.split(",") if part):
-        name, _, value = text.replace("~=", "==").partition("==")
-        if name not in filters:
-            raise BadRequest(f"invalid filter '{text}': this engine supports until, id and type")
-        filters[name].append(value.strip('"'))
-    return filters
-
-
 def _record(entry: pb.CacheEntry) -> bk.CacheRecord:
     used = bk.Time(seconds=entry.used_s)
     return bk.CacheRecord(
-        id=entry.id[:25],
+        id=entry.id[: cache.ID_LENGTH],
         mutable=entry.is_mount or entry.is_context,
         size_bytes=entry.size_bytes,
         created=used,

@@ -2,7 +2,8 @@
 
 import pytest
 
-from cri_runtime.engine.build.cache import PruneOptions
+from cri_runtime.engine.build.cache import PruneOptions, convert_filters, parse_buildkit_filters
+from cri_runtime.engine.filters import Filters
 from protos.knarr.images_pb2 import CacheEntry
 
 ENTRIES = [
@@ -19,8 +20,14 @@ ENTRIES = [
         (PruneOptions(), "old mount new"),
         (PruneOptions(everything=True), "shared old mount new"),
         (PruneOptions(before_s=2), "old mount"),
-        (PruneOptions(ids=["ne"]), "new"),
-        (PruneOptions(types=["exec.cachemount"]), "mount"),
+        (PruneOptions(filters=convert_filters(Filters({"id": ["ne", "ol"]}))), "old new"),
+        (PruneOptions(filters=convert_filters(Filters({"type": ["exec.cachemount"], "label": ["a"]}))), "mount"),
+        (PruneOptions(filters=convert_filters(Filters({"description": ["a"]}))), ""),
+        (PruneOptions(filters=convert_filters(Filters({"inuse": ["true"]}))), ""),
+        (PruneOptions(filters=parse_buildkit_filters(["type!=exec.cachemount"])), "old new"),
+        (PruneOptions(filters=parse_buildkit_filters(['immutable,id~="^o{1,2}"', "mutable"])), "old mount"),
+        (PruneOptions(True, filters=parse_buildkit_filters(["shared"])), "shared"),
+        (PruneOptions(filters=parse_buildkit_filters([""])), "old mount new"),
         (PruneOptions(reserved_bytes=20), "old"),
         (PruneOptions(used_bytes_max=15), "old mount"),
         (PruneOptions(free_bytes_min=100), ""),
