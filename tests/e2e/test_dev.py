@@ -28,6 +28,8 @@ pytestmark = [
 ]
 
 TIMEOUT_S = 120
+INTERRUPTED_CONNECT = re.compile(r"ctl/main.py:\d+: ResourceWarning: unclosed <(ssl|socket).*\n.*\nResourceWarning: En")
+"""Ctrl-C can arrive before a new socket has an owner, as in a TLS handshake. It is then closed with the traceback."""
 SERVER = """
 import http.server, os, signal, sys
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
@@ -85,7 +87,8 @@ class Directory:
             yield output
             output.process.send_signal(signal.SIGINT)
             assert output.process.wait(120) == 130
-            assert not re.findall(".*(?:Traceback|ResourceWarning).*", output.path.read_text())
+            printed = INTERRUPTED_CONNECT.sub("", output.path.read_text(), count=1)
+            assert not re.findall(".*(?:Traceback|ResourceWarning).*", printed)
         finally:
             output.process.kill()
             output.process.wait()

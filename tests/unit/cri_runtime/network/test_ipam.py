@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from cri_runtime.network.errors import AddressesExhausted
 from cri_runtime.network.ipam import AddressPool
+from cri_runtime.network.types import Subnet
 
 
 def pool(directory: Path, cidr: str = "10.250.1.0/29") -> AddressPool:
@@ -81,6 +82,14 @@ def test_a_pod_takes_over_the_free_address_of_its_lineage(tmp_path: Path) -> Non
     addresses = pool(tmp_path)  # the runtime has restarted
     assert addresses.allocate("c", lineage="other/web") != first
     assert addresses.allocate("d", lineage="default/web") == first
+
+
+def test_a_subnet_gives_away_the_address_of_a_stopped_service_last(tmp_path: Path) -> None:
+    addresses = AddressPool(tmp_path / "pool", Subnet("10.0.0.0/29"))
+    addresses.load()
+    first = addresses.allocate("web", lineage="web")
+    addresses.release("web")
+    assert [addresses.allocate(owner) == first for owner in "abcde"] == [False, False, False, False, True]
 
 
 def test_an_address_leaves_its_lineage_when_another_pod_gets_it(tmp_path: Path) -> None:
