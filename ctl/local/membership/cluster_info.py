@@ -24,6 +24,8 @@ ANONYMOUS = "system:anonymous"
 def write_shared(settings: Settings, api: str) -> dict[str, str]:
     """The data of the ConfigMap. ``api``: the addresses of the API servers, comma-separated."""
     shared = {"network": settings.network, _api_key(settings): api} | settings_for(NODES, asdict(settings))
+    if not settings.kubernetes_version:  # keep the released format
+        del shared["kubernetes_version"]
     return {"settings.json": json.dumps(shared), KEY: api.replace(",", "\n") + "\n"}
 
 

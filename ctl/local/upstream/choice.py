@@ -26,6 +26,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import control_plane
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
+from ctl.local.state.owned_files import check_unused
 from ctl.local.state.settings import Settings, read_settings, write_settings
 from ctl.local.upstream.binaries import PROGRAMS, VERSION_TIMEOUT_S, Version, check_directory
 
@@ -41,10 +42,12 @@ def choose(layout: Layout, requested: Mapping[str, Any]) -> dict[str, Any]:
 
     It may download the programs, but changes nothing in the cluster. Raises CtlError.
     """
+    others = {name: value for name, value in requested.items() if name not in (*SWITCHES, *ARGS, *RELEASE)}
+    if os.access(layout.settings, os.F_OK) and os.geteuid() not in (0, layout.settings.stat().st_uid):
+        return others  # another user's cluster, which the start reports
     stored, value = _stored(layout), requested.get("kubernetes_dir")
     changes = {name: ",".join(filter(None, requested[name])) for name in SWITCHES if requested.get(name)}
     changes |= {name: shlex.join(filter(None, requested[name])) for name in ARGS if requested.get(name)}
-    others = {name: value for name, value in requested.items() if name not in (*SWITCHES, *ARGS, *RELEASE)}
     if stored.joined:
         if changes or value is not None:
             raise LocalClusterError("this host is a worker node: choose Kubernetes and its flags on the control plane")
@@ -108,10 +111,7 @@ def _restore(layout: Layout, before: Settings, is_new: bool) -> None:
 
 
 def _stored(layout: Layout) -> Settings:
-    with suppress(PermissionError):  # another user's cluster, which the start reports
-        if layout.settings.exists():
-            return read_settings(layout)
-    return Settings("", "127.0.0.1")
+    return read_settings(layout) if os.access(layout.settings, os.R_OK) else Settings("", "127.0.0.1")
 
 
 def _flag(setting: str) -> str:
@@ -147,6 +147,7 @@ def _check_switch(layout: Layout, served_by: Version | None, value: str) -> None
             f"use --kubernetes {served_by}, or {NEW_CLUSTER}"
         )
     if value and not served_by and _has_objects(layout):
+        check_unused(layout)  # the files may be the user's own
         raise LocalClusterError(
             f"this cluster has data of knarr's control plane, and cannot switch to Kubernetes': omit --kubernetes, "
             f"or {NEW_CLUSTER}"

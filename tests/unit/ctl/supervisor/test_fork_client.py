@@ -89,6 +89,9 @@ def test_a_server_that_cannot_import_its_modules_exits(module_dir: Path) -> None
 
 def test_each_component_has_its_modules_in_the_fork_server(tmp_path: Path) -> None:
     all_components = components(LocalCluster(Layout(tmp_path), Settings("node", "127.0.0.1", rest=True, hollow=1)))
+    all_components += components(
+        LocalCluster(Layout(tmp_path), Settings("node", "127.0.0.1", kubernetes_version="1.34.3"))
+    )
     argv = fork_server(all_components)
     assert {module for modules in MODULES.values() for module in modules} <= set(argv)
     assert len(argv[-1]) >= max(len("\0".join(component.argv).encode()) for component in all_components)
