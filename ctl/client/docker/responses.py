@@ -116,6 +116,7 @@ class ContainerDetails(TypedDict):
 
     Id: str
     Name: str
+    RestartCount: int
     State: ContainerState
     Config: ContainerConfig
     HostConfig: HostConfig

@@ -47,7 +47,7 @@ def plan_changes(
 
     ``may_delete`` gets the name of a changed volume, and decides whether its data may be deleted.
     """
-    changes = []
+    changes: list[Change] = []
     for section, body_of in _BODIES.items():
         kind = section[:-1]
         for key, resource in project.used(section).items():

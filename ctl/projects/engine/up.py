@@ -155,7 +155,7 @@ class Up:
             for container in containers
             if container.labels[labels.HASH] not in hashes
             or container.labels.get(labels.IMAGE) != image
-            or (container.is_up and not expected <= container.summary["NetworkSettings"]["Networks"].keys())
+            or (container.is_up and expected.difference(container.summary["NetworkSettings"]["Networks"] or ()))
         ]
 
     def _without_replacements(self, name: str) -> list[Container]:
@@ -311,7 +311,8 @@ class Up:
 
     def _wait(self, conditions: Mapping[str, str]) -> None:
         """Wait until the containers of these services all meet their conditions at the same time."""
-        waits, began = {}, time.monotonic()
+        waits: dict[Container, Wait] = {}
+        began = time.monotonic()
         for name, condition in conditions.items():
             if not replicas_of(self._project.services.get(name, {})):
                 continue

@@ -25,7 +25,7 @@ from pathlib import Path
 import pytest
 
 PROJECTS = {path.stem: path.read_text() for path in sorted(Path(__file__).with_name("projects").glob("*.txt"))}
-QUICK = {"ctl": ("changes", "secrets", "tests"), "docker": ("networks",)}
+QUICK = {"ctl": ("changes", "edits", "secrets", "tests"), "docker": ("networks",)}
 CASES = [
     pytest.param(program, name, marks=() if name in quick else pytest.mark.long)
     for program, quick in QUICK.items()
@@ -237,3 +237,38 @@ def test_a_container_keeps_running_if_the_engine_rejects_its_replacement(node, c
     result = shell.run("echo 'services: {db: {mem_limit: 1k}}' | compose -f compose.yaml -f - up -d db")
     assert result.returncode == 1 and "Minimum memory limit" in result.stderr
     assert client.containers.list() == client.containers.list(all=True) == before
+
+
+def test_wait_notices_a_crash_while_another_service_is_starting(node, client, tmp_path):
+    shell = set_up_project(node, client, tmp_path, "ctl", "changes")
+    slow = {"image": "sample/busybox", "command": "sleep 600", "healthcheck": {"test": "true", "interval": "1h"}}
+    crashing = {"image": "sample/busybox", "command": "sh -c 'sleep 1; exit 3'"}
+    (shell.directory / "compose.yaml").write_text(json.dumps({"services": {"api": crashing, "db": slow}}))
+    result = shell.run("compose up --wait --wait-timeout 60")
+    assert result.returncode == 1 and "api-1 exited (3)" in result.stderr
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+def test_up_fails_if_it_cannot_make_a_network_internal(node, client, tmp_path, is_own):
+    shell = set_up_project(node, client, tmp_path, "ctl", "changes")
+    labels = {"com.docker.compose.project": "sample-changes", "com.docker.compose.network": "default"}
+    client.networks.create("sample-changes_default", labels=labels if is_own else {})
+    shell.expect("compose up -d && echo 'networks: {default: {internal: true}}' >> compose.yaml")
+    result = shell.run("compose up -d db")
+    assert result.returncode == 1 and ("in use by sample-app" if is_own else "is not internal") in result.stderr
+    assert len(client.containers.list()) == 2
+
+
+def test_up_keeps_a_container_of_release_0_2(node, client, tmp_path):
+    shell = set_up_project(node, client, tmp_path, "ctl", "changes")
+    text = "{name: shop, services: {app: {image: a, volumes: ['data:/data']}}, volumes: {data: {labels: [a]}}}"
+    (shell.directory / "compose.yaml").write_text(text)
+    labels = {"project": "shop", "service": "app", "oneoff": "False", "container-number": "1"}
+    labels["image"] = client.images.get("busybox").id
+    labels["config-hash"] = "2eb0ec79d76097313ec9673e019380495ee9ed07d3b718e692defe50bd8252ae"  # as 0.2 computed it
+    labels = {f"com.docker.compose.{key}": value for key, value in labels.items()}
+    old = client.containers.create("busybox", "true", name="shop-app-1", labels=labels)
+    client.api.tag("busybox", "a")
+    result = shell.run("compose create --pull=never")
+    client.api.remove_image("a")
+    assert (result.returncode, client.containers.list(all=True)) == (0, [old])

@@ -1,0 +1,1 @@
+"""Generated sequences of Compose commands, for comparing ``ctl compose`` with ``docker compose``."""

@@ -1,0 +1,96 @@
+"""Recognizes the differences from docker compose that docs/guides/compose.md lists."""
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from subprocess import CompletedProcess
+
+from support.compose_sequences.generator import Step
+from support.compose_sequences.runner import State
+
+
+@dataclass
+class Outcome:
+    """What one step did with ``ctl compose``, and with the reference."""
+
+    step: Step
+    output: str
+    """What ``ctl compose`` has printed in this step and the earlier ones."""
+    result: CompletedProcess
+    expected_result: CompletedProcess
+    state: State
+    expected_state: State
+
+    @property
+    def differences(self) -> dict[tuple[str, str], tuple]:
+        """The actual and the expected value of everything that differs."""
+        keys = sorted({*self.state, *self.expected_state})
+        pairs = {key: (self.state.get(key), self.expected_state.get(key)) for key in keys}
+        pairs["command", "exit status"] = self.result.returncode, self.expected_result.returncode
+        return {key: pair for key, pair in pairs.items() if pair[0] != pair[1]}
+
+    @property
+    def aspects(self) -> set[str]:
+        """The kinds of values that differ."""
+        return {aspect for _, aspect in self.differences}
+
+
+def _fails_at_another_point(outcome: Outcome) -> bool:
+    """Both programs work on several services at once, so what a failed command has done is a matter of timing."""
+    has_other_data = any(
+        aspect == "volume" and name != "anonymous" and expected
+        for (name, aspect), (_, expected) in outcome.differences.items()
+    )
+    return outcome.result.returncode == outcome.expected_result.returncode == 1 and not has_other_data
+
+
+def _keeps_more_data(outcome: Outcome) -> bool:
+    return outcome.aspects <= {"data", "volume"} and all(
+        _files(actual) >= _files(expected) for actual, expected in outcome.differences.values()
+    )
+
+
+def _files(value: object) -> set[str]:
+    return {*re.findall(r"[\w-]+@\d+", str(value))}
+
+
+def _keeps_anonymous_volumes(outcome: Outcome) -> bool:
+    is_affected = outcome.step.words[0] in ("scale", "run") and "Recreated" in outcome.expected_result.stderr
+    return is_affected and _keeps_more_data(outcome)
+
+
+def _keeps_resources_of_dependencies(outcome: Outcome) -> bool:
+    words = outcome.step.words
+    is_partial_down = words[0] == "down" and words[-1] in outcome.step.file["services"]
+    only_keeps = all(expected is None for _, expected in outcome.differences.values())
+    return is_partial_down and only_keeps and outcome.aspects <= {"volume", "network is internal"}
+
+
+def _keeps_aliases(outcome: Outcome) -> bool:
+    return (
+        bool(re.search(r"Network \S+ Recreated", outcome.output))
+        and outcome.aspects == {"resolves"}
+        and all({*actual} > {*expected} for actual, expected in outcome.differences.values())
+    )
+
+
+def _finds_network_by_name(outcome: Outcome) -> bool:
+    return bool(re.search(r"network [0-9a-f]{64} not found", outcome.expected_result.stderr))
+
+
+def _releases_changed_resource(outcome: Outcome) -> bool:
+    return bool(
+        re.search(r"(Network|Volume) \S+ Recreated", outcome.result.stderr)
+        and re.search("has active endpoints|volume is in use|is not connected", outcome.expected_result.stderr)
+    )
+
+
+DOCUMENTED: dict[str, Callable[[Outcome], bool]] = {
+    "A command that fails may stop at another point": _fails_at_another_point,
+    "`scale` and `run` keep the anonymous volumes": _keeps_anonymous_volumes,
+    "`down SERVICE` keeps the networks and volumes": _keeps_resources_of_dependencies,
+    "keep their service names and aliases": _keeps_aliases,
+    "starts in a network that was removed and created again": _finds_network_by_name,
+    "the same edit adds it to a service or removes it from one": _releases_changed_resource,
+}
+"""The test for each difference, by words of the guide that describe it."""

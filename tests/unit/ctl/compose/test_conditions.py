@@ -1,0 +1,31 @@
+"""When ``up --wait`` accepts a container."""
+
+import pytest
+
+from ctl.lib.errors import CtlError
+from ctl.projects.engine.conditions import RUNNING_OR_HEALTHY, Wait
+
+RUNNING = {"Status": "running", "StartedAt": "first", "ExitCode": 0}
+
+
+@pytest.mark.parametrize("health", [None, {"Status": "healthy"}])
+@pytest.mark.parametrize("code", [0, 3])
+def test_an_exit_just_after_the_start_is_a_failure(code, health):
+    wait = Wait("api", RUNNING_OR_HEALTHY)
+    assert not any(wait.is_over(RUNNING | {"Health": health}, now) for now in (0, 0.4))
+    with pytest.raises(CtlError, match=rf"api exited \({code}\)"):
+        wait.is_over({"Status": "exited", "ExitCode": code}, 0.5)
+
+
+def test_a_later_exit_is_a_failure_only_with_an_error():
+    wait = Wait("api", RUNNING_OR_HEALTHY)
+    assert [wait.is_over(RUNNING, now) for now in (0, 0.5)] == [False, True]
+    assert wait.is_over({"Status": "exited", "ExitCode": 0}, 5)
+    with pytest.raises(CtlError, match="exited"):
+        wait.is_over({"Status": "exited", "ExitCode": 1}, 5)
+
+
+def test_short_runs_of_a_crash_loop_do_not_add_up():
+    wait = Wait("api", RUNNING_OR_HEALTHY)
+    assert not any(wait.is_over(RUNNING | {"StartedAt": str(now)}, now) for now in range(5))
+    assert not wait.is_over(RUNNING | {"Status": "restarting", "StartedAt": "4"}, 9)
