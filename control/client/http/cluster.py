@@ -51,6 +51,7 @@ PROPAGATION = {
     pb.DeleteOptions.FOREGROUND: "Foreground",
     pb.DeleteOptions.ORPHAN: "Orphan",
 }
+NO_SUCH_RESOURCE = "the server could not find the requested resource"
 INITIAL_END = "k8s.io/initial-events-end"
 PODS, ACCOUNTS, DEFINITIONS = by_name("pods"), by_name("serviceaccounts"), by_name("customresourcedefinitions")
 RETRIES_MAX = 10
@@ -334,6 +335,11 @@ class HttpCluster:
                 break
             await self._transport.pause(reply.wait_s)
             reply = await self._transport.request(call, timeout_s)
+        if reply.status == 404 and call.accept != JSON and reply.error().message == NO_SUCH_RESOURCE:
+            raise errors.NotFound(
+                f"{NO_SUCH_RESOURCE} at {call.path}: if 'ctl api-resources' lists another version of it, "
+                "name it as TYPE.VERSION.GROUP"
+            )
         return reply.checked()
 
 

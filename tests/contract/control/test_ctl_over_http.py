@@ -86,7 +86,7 @@ def test_explain_prints_the_same_over_http_as_over_grpc(over_http: Kubectl, ctl:
         result = over_http(*args)
         assert result.returncode == 0 and result.stdout == ctl(*args).stdout, args
     error = over_http("history", "pod/web").stderr
-    assert "only knarr's own provides" in error
+    assert "needs knarr's API server" in error
     assert f"is running at {rest_url}\n" in over_http("cluster-info").stdout
 
 

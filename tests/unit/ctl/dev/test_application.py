@@ -269,7 +269,7 @@ class Watched:
     """A ``Reporter`` for the only service of a Compose project, whose container's status the test sets."""
 
     def __init__(self, loaded):
-        self.client, self._pods = AsyncMock(), []
+        self.client, self._pods = AsyncMock(is_http=False), []
         self.client.why.return_value = WhyResponse(is_problem=True, summary="It is crash-looping.")
         self._reporter = Reporter(
             None, self.client, SimpleNamespace(of_revision=lambda _: self._pods, all=list, terminating=list)
