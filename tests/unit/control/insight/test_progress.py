@@ -123,3 +123,11 @@ def test_a_claim_waits_in_vain_for_a_pod_that_bypasses_the_scheduler(explain: Ex
         manifest("Pod", "db", spec={"nodeName": "a", "containers": [{"name": "db"}], "volumes": volumes}),
     ]
     assert ("nodeName bypasses" in explain(objects, 1, name).summary) == (mode == "WaitForFirstConsumer")
+
+
+def test_a_probe_command_that_is_still_refused_is_told_the_open_ports(explain: Explain) -> None:
+    unready = pod(RUNNING)
+    unready["spec"]["containers"][0]["readinessProbe"] = {"exec": {"command": ["wget", "localhost"]}}
+    message = "Readiness probe failed: wget: Connection refused"
+    event = manifest("Event", "probe", reason="Unhealthy", message=message, involvedObject={"uid": "Pod"})
+    assert "(the program listens on 8080)" in explain([unready, event], 90, "pods/web-1", sockets=LISTENING).summary
