@@ -74,6 +74,14 @@ def _keeps_aliases(outcome: Outcome) -> bool:
     )
 
 
+def _restarts_joined_container(outcome: Outcome) -> bool:
+    return (
+        bool(re.search(r"Network \S+ Recreated", outcome.result.stderr))
+        and outcome.step.file["services"]["web"].get("network_mode") == "service:db"
+        and all(name.startswith(("web", "named")) or aspect == "resolves" for name, aspect in outcome.differences)
+    )
+
+
 def _finds_network_by_name(outcome: Outcome) -> bool:
     return bool(re.search(r"network [0-9a-f]{64} not found", outcome.expected_result.stderr))
 
@@ -90,6 +98,7 @@ DOCUMENTED: dict[str, Callable[[Outcome], bool]] = {
     "`scale` and `run` keep the anonymous volumes": _keeps_anonymous_volumes,
     "`down SERVICE` keeps the networks and volumes": _keeps_resources_of_dependencies,
     "keep their service names and aliases": _keeps_aliases,
+    "shares the network namespace of one is restarted": _restarts_joined_container,
     "starts in a network that was removed and created again": _finds_network_by_name,
     "the same edit adds it to a service or removes it from one": _releases_changed_resource,
 }
