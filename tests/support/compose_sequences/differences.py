@@ -8,6 +8,8 @@ from subprocess import CompletedProcess
 from support.compose_sequences.generator import Step
 from support.compose_sequences.runner import State
 
+IN_USE = "has active endpoints|volume is in use"
+
 
 @dataclass
 class Outcome:
@@ -89,8 +91,16 @@ def _finds_network_by_name(outcome: Outcome) -> bool:
 def _releases_changed_resource(outcome: Outcome) -> bool:
     return bool(
         re.search(r"(Network|Volume) \S+ Recreated", outcome.result.stderr)
-        and re.search("has active endpoints|volume is in use|is not connected", outcome.expected_result.stderr)
+        and re.search(f"{IN_USE}|is not connected|is marked for removal", outcome.expected_result.stderr)
     )
+
+
+def _skips_resources_of_dependencies(outcome: Outcome) -> bool:
+    return "--no-deps" in outcome.step.words and bool(re.search(IN_USE, outcome.expected_result.stderr))
+
+
+def _builds_dependencies(outcome: Outcome) -> bool:
+    return outcome.step.words[0] in ("create", "scale") and "No such image" in outcome.expected_result.stderr
 
 
 DOCUMENTED: dict[str, Callable[[Outcome], bool]] = {
@@ -99,6 +109,8 @@ DOCUMENTED: dict[str, Callable[[Outcome], bool]] = {
     "`down SERVICE` keeps the networks and volumes": _keeps_resources_of_dependencies,
     "keep their service names and aliases": _keeps_aliases,
     "shares the network namespace of one is restarted": _restarts_joined_container,
+    "`--no-deps` does not recreate": _skips_resources_of_dependencies,
+    "build every missing image": _builds_dependencies,
     "starts in a network that was removed and created again": _finds_network_by_name,
     "the same edit adds it to a service or removes it from one": _releases_changed_resource,
 }
