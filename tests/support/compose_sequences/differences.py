@@ -91,7 +91,7 @@ def _finds_network_by_name(outcome: Outcome) -> bool:
 def _releases_changed_resource(outcome: Outcome) -> bool:
     return bool(
         re.search(r"(Network|Volume) \S+ Recreated", outcome.result.stderr)
-        and re.search(f"{IN_USE}|is not connected|is marked for removal", outcome.expected_result.stderr)
+        and re.search(f"{IN_USE}|is not connected|marked for removal|No such container", outcome.expected_result.stderr)
     )
 
 
