@@ -30,15 +30,12 @@ from ctl.projects.compose.project import Project, may_be_one_shot
 from ctl.projects.compose.schema import Data
 from knarr.image_names import repository_of
 
-ENV_TEMPLATES = (
-    ".env.example",
-    ".env.sample",
-    ".env.template",
-    ".env.dist",
-    "example.env",
-    "env.example",
-    ".env-example",
+ENV_TEMPLATES = tuple(
+    pattern.format(word)
+    for word in ("example", "sample", "template", "dist", "default")
+    for pattern in (".env.{}", ".env-{}", ".env_{}", "{}.env", "env.{}")
 )
+"""The names of the examples for a file .env."""
 
 HookRunner = Callable[[Pipeline, str], object]
 """Runs the hooks of a phase."""

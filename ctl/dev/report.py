@@ -15,6 +15,7 @@ from control.api import meta
 from control.client import Client, errors
 from ctl.client.context import Context
 from ctl.client.objects.explanations import explain_object
+from ctl.client.urls.listeners import is_listening
 from ctl.client.urls.lookup import object_urls
 from ctl.client.urls.published import LOCAL_SUFFIX
 from ctl.dev.objects import WEBHOOK_KINDS
@@ -158,6 +159,11 @@ class Reporter:
         is_running = not unready and (state.is_ready or len(pods) >= workload.replicas)
         if workload.key.kind == "Deployment" and not state.is_ready and any(map(_is_ready, self._old_pods(workload))):
             is_running = False  # the old code still gets requests
+        if is_running and not (state.is_ready or is_complete) and (ports := self._closed_ports(workload, pods)):
+            if now - state.unready_since > STARTUP_S:
+                summary = f"It runs, but accepts no connections on port {ports}: check its log, and listen on 0.0.0.0."
+                self._report_problem(state, workload.key, pb.WhyResponse(is_problem=True, summary=summary))
+            return
         is_done = is_complete if workload.key.kind == "Job" else is_running or (may_complete and is_complete)
         if is_done:
             outcome = "has completed" if is_complete else "is ready"
@@ -181,6 +187,16 @@ class Reporter:
             self._report_problem(
                 state, key, run_blocking(explain_object(self._client, pb.WhyRequest(object=reference)))
             )
+
+    def _closed_ports(self, workload: Workload, pods: Sequence[Pod]) -> str:
+        """The published ports of a server that listens on none. Django's keeps running after an error in the code."""
+        for pod in pods if workload.key.kind == "Deployment" else ():
+            ports = [port for item in pod.spec.containers for port in item.ports if port.protocol == "TCP"]
+            ports = [port for port in ports if port.hostPort]
+            checks = (is_listening(pod, port.hostPort, self._context.runtime_endpoint) for port in ports)
+            if ports and not any(map(run_blocking, checks)):
+                return " or ".join(dict.fromkeys(str(port.containerPort) for port in ports))
+        return ""
 
     def _report_problem(self, state: _State, key: Key, response: pb.WhyResponse) -> None:
         identity = re.sub(r"\d+\w*", "", response.summary.replace(key.name, ""))  # without counts and ages

@@ -75,8 +75,8 @@ class ServiceVolumes:
             for path in paths:
                 warn(lost_data_note(name, path))
             paths = []
-        if object_name(name) in self._old_revisions and (paths or workload["kind"] == "Job"):
-            if workload["kind"] != "Job":
+        if object_name(name) in self._old_revisions and (paths or not image or workload["kind"] == "Job"):
+            if paths and workload["kind"] != "Job":
                 warn(
                     f"{name}: an earlier version of knarr started it without a claim for {', '.join(paths)}, so that "
                     "data is lost when the service next changes: export what you need. Later data is kept"

@@ -267,3 +267,16 @@ def test_the_engine_starts_a_service_again_only_for_a_reason(app: Directory, dev
         app.save("settings", "two\n")
         output.expect(r"proxy +\| two")
         assert output.path.read_text().count("seeded") == 1 and "not ready" not in output.path.read_text()
+
+
+@in_both_places
+def test_a_server_is_ready_only_when_it_listens(app: Directory, dev: str, place: str) -> None:
+    script = "echo waiting; until [ -e /flags/go ]; do python3 -c 'import time; time.sleep(0.3)'; done"
+    app.save("flags/other", "")
+    web = shell(f"{script}; python3 -m http.server", ports=["8590:8000"], volumes=["./flags:/flags"])
+    save_services(app, web=web, later=shell("true", depends_on=["web"]))
+    with app.running(f"{dev} --run-on {place}") as output:
+        output.expect("later is ready")
+        assert "web is ready" not in output.path.read_text()
+        app.save("flags/go", "")
+        output.expect("web is ready")

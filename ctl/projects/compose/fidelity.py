@@ -8,7 +8,7 @@ from ctl.projects.compose.project import Project
 def differences_on_pods(project: Project) -> list[str]:
     """What pods would change about the application, one sentence each; empty if the conversion is faithful."""
     try:
-        return LocalConversion(project).differences()
+        return [note.replace(": omitted: ", " would lack ", 1) for note in LocalConversion(project).differences()]
     except CtlError as err:
         return [str(err)]
     except IsADirectoryError as err:

@@ -144,3 +144,9 @@ def test_a_dry_run_needs_no_cluster_and_changes_nothing(tmp_path):
         assert text in result.stdout
     assert "'tilt up' works" in result.stderr
     assert {*tmp_path.rglob("*")} == before
+
+
+@pytest.mark.parametrize("example", [".env.dev-sample", ".env.dev.example", ".env.dev_template"])
+def test_a_missing_env_file_comes_with_the_command_that_copies_its_example(example):
+    with pytest.raises(CtlError, match=f"run: cp {example} .env.dev$"):
+        plan_of({"compose.yaml": "services: {web: {image: a, env_file: .env.dev}}", example: ""})
