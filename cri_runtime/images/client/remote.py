@@ -281,7 +281,8 @@ class Remote:
         response = await self._send(method, url, token.header if token else None, headers, data)
         if response.status < 400 or not self._is_same_origin(str(response.url)):
             return response
-        challenges: Sequence[Challenge] = parse_challenges(response.headers.getall("Www-Authenticate", []))
+        received = parse_challenges(response.headers.getall("Www-Authenticate", []))
+        challenges: Sequence[Challenge] = received
         if token and _name_token_service(token.challenges) and _may_reject_token(response.status, is_inherited):
             challenges = challenges if _name_token_service(challenges) else token.challenges
         elif response.status != 401:
@@ -290,7 +291,13 @@ class Remote:
             cleanup.callback(response.release if data is None else response.close)
             if response.status == 401 or data is None:
                 cleanup.close()
-            second = await self._send(method, url, await self._renew(key, challenges, actions, sources), headers, data)
+            try:
+                header = await self._renew(key, challenges, actions, sources)
+            except ImageError:
+                if challenges is received or not any(challenge.scheme == "basic" for challenge in received):
+                    raise
+                header = await self._renew(key, received, actions, sources)  # the registry no longer uses tokens
+            second = await self._send(method, url, header, headers, data)
             if response.status == 401 or data is None or second.ok:
                 return second
             second.close()  # the token was not the cause, and the first error may have ended the upload
