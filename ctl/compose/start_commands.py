@@ -128,7 +128,8 @@ def run(
     \b
         ctl compose run --rm web python3 manage.py migrate
     """
-    creation = Creation([name], **{field.name: flags[field.name] for field in fields(Creation) if field.name in flags})
+    preparation = {field.name for field in fields(Creation)}
+    creation = Creation([name], **{key: value for key, value in flags.items() if key in preparation})
     project = creation.select(session)
     tty = _has_terminal(flags)
     changes = {"user": flags["user"], "working_dir": flags["workdir"], "tty": tty, "stdin_open": flags["interactive"]}

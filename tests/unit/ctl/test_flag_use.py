@@ -17,6 +17,7 @@ from pathlib import Path
 import ctl
 from ctl.cri.options import with_template
 from ctl.lib.parsing import cli
+from ctl.local.upstream.choice import choose
 from ctl.main import ROOT
 from ctl.verbs.fastpath.client import fallback
 
@@ -132,7 +133,7 @@ def use_reads_item(function, use, name):
             pkgutil.resolve_name(f"{module}:{module.rpartition('.')[2]}"), name
         )
     if receiver := function.receiver(use):
-        is_returned = function.resolve(getattr(parent, "func", None)) is with_template
+        is_returned = function.resolve(getattr(parent, "func", None)) in (with_template, choose)
         return reads_item(*receiver, name) or (is_returned and use_reads_item(function, parent, name))
     match parent:
         case (
