@@ -233,10 +233,12 @@ class Reporter:
         context, now = copy(self._context), time.monotonic()
         context.namespace = key.namespace
         deadline = self._unannounced[key] = self._unannounced[key] or now + URL_TIMEOUT_S
+        is_explained = self.outdated or any(state.problems for state in self._states.values())
+        problems: list[str] = []
         try:
-            urls = run_blocking(object_urls(context, [str(key)], True, 0))
+            urls = run_blocking(object_urls(context, [str(key)], True, 0, problems.append))
         except (CtlError, errors.NotFound) as err:
-            if self.outdated or any(state.problems for state in self._states.values()):
+            if is_explained:
                 self._unannounced[key] = None  # the cause is known: wait for it to end
             elif now > deadline or "port-forward" in str(err):
                 report_progress(f"Warning: {err}")
@@ -244,6 +246,14 @@ class Reporter:
                 if "port-forward" in str(err):  # it will never have a URL
                     del self._unannounced[key]
             return
+        if problems and key.kind in ROUTES:  # a route has its URL before its backends have endpoints
+            if is_explained and not any(state.is_ready for state in self._states.values()):
+                self._unannounced[key] = None
+                return
+            if not is_explained and now < deadline < math.inf:
+                return
+        for problem in () if is_explained and key.kind in ROUTES else problems:
+            report_progress(f"Warning: {problem}")
         del self._unannounced[key]
         self._urls[key] = [*dict.fromkeys(map(str, urls))]
         for text in self._urls[key]:

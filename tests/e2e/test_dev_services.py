@@ -280,3 +280,16 @@ def test_a_server_is_ready_only_when_it_listens(app: Directory, dev: str, place:
         assert "web is ready" not in output.path.read_text()
         app.save("flags/go", "")
         output.expect("web is ready")
+
+
+def test_an_ingress_gets_no_warning_while_its_backend_is_not_built(app: Directory, dev: str) -> None:
+    ingress = app.sh("ctl create ingress web --rule 'late.localhost/*=web:8100' --dry-run=client -o json")
+    app.save("k8s/ingress.yaml", re.sub(r'"default"', f'"{app.path.name}"', ingress))
+    app.save("k8s/web.yaml", test_dev.manifests())
+    app.save("Dockerfile", "FROM tools\nCOPY missing /\n")
+    with app.running(dev) as output:
+        output.expect("ingress/web created")
+        app.sh(f"ctl url ingress/web -n {app.path.name} --timeout 3s", check=False)  # it waits for the backend
+        app.save("Dockerfile", test_dev.DOCKERFILE)
+        output.expect("ingress/web: http")
+        assert "Warning" not in output.path.read_text()

@@ -37,8 +37,18 @@ class Result(NamedTuple):
     problem: str = ""
 
 
+def _warn(text: str) -> None:
+    cli.echo(f"Warning: {text}", err=True)
+
+
 async def wait_for_urls(
-    subject: Subject, make_shell: Callable[[], Shell], name: str, advice: str, every: bool, timeout_s: float
+    subject: Subject,
+    make_shell: Callable[[], Shell],
+    name: str,
+    advice: str,
+    every: bool,
+    timeout_s: float,
+    warn: Callable[[str], object] = _warn,
 ) -> list[Url]:
     """The URLs of ``subject``. After the timeout, a problem is a warning if there are URLs, and else a CtlError."""
     started, is_announced, settled_after = time.monotonic(), False, timeout_s
@@ -52,7 +62,7 @@ async def wait_for_urls(
         if problem and time.monotonic() - started >= timeout_s:
             if not urls:
                 raise CtlError(f"{name} {problem}. {advice}")
-            cli.echo(f"Warning: {name} {problem}. {advice}", err=True)
+            warn(f"{name} {problem}. {advice}")
             return urls
         if problem and waited >= SETTLE_S and not is_announced:
             cli.echo(f"Waiting up to {timeout_s:g}s: {name} {problem}", err=True)
@@ -119,7 +129,9 @@ async def find_type(context: Context, name: str) -> str:
     raise CtlError(f"no Service, Ingress or container is named {name}{cause}; for other types, use TYPE/NAME")
 
 
-async def object_urls(context: Context, words: Sequence[str], every: bool, timeout_s: float) -> list[Url]:
+async def object_urls(
+    context: Context, words: Sequence[str], every: bool, timeout_s: float, warn: Callable[[str], object] = _warn
+) -> list[Url]:
     """The URLs of the object that ``words`` name, such as ``["service/web"]``. Run it with ``run_blocking``."""
     from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
     from ctl.client.objects.resources import one_object
@@ -151,6 +163,7 @@ async def object_urls(context: Context, words: Sequence[str], every: bool, timeo
             advice,
             every,
             timeout_s,
+            warn,
         )
 
 
