@@ -12,7 +12,6 @@ from pathlib import Path
 
 from cri_runtime.build.context.ignore import Ignore
 from cri_runtime.build.errors import BuildError
-from cri_runtime.images.layers.header_encoder import header_bytes
 
 CHUNK_BYTES = 1 << 18
 _TAR_MAGIC_AT = 257
@@ -73,7 +72,7 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
             yield from _file(dir_entry.path, entry)
             return
         entry.type, entry.linkname = tarfile.LNKTYPE, first
-        yield header_bytes(entry)
+        yield entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
         return
     if stat.S_ISDIR(st.st_mode):
         entry.type = tarfile.DIRTYPE
@@ -81,7 +80,7 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
         entry.type, entry.linkname = tarfile.SYMTYPE, str(Path(dir_entry.path).readlink())
     else:
         return  # skip sockets, fifos and devices
-    yield header_bytes(entry)
+    yield entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
 
 
 def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
@@ -89,7 +88,7 @@ def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         left = entry.size = os.fstat(fd).st_size
-        piece = header_bytes(entry)
+        piece = entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
         while left:
             chunk = os.read(fd, min(left, CHUNK_BYTES))
             if not chunk:

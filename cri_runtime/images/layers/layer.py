@@ -14,7 +14,6 @@ from isal import isal_zlib
 
 from cri_runtime.images.content.blobs import BlobStore, BlobWriter
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.header_encoder import header_bytes
 from cri_runtime.images.oci.digest import Digest, Hasher
 from cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor
 
@@ -225,7 +224,7 @@ class LayerWriter:
         Raises OSError if ``content`` is shorter.
         """
         entry.uname = entry.gname = ""
-        self._write(header_bytes(entry))
+        self._write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8"))
         remaining = entry.size
         while remaining:
             chunk = content.read(min(remaining, CHUNK_BYTES)) if content else b""

@@ -15,7 +15,6 @@ from cri_runtime.build.context.packing import CHUNK_BYTES
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.parser import BYTES_MAX
 from cri_runtime.engine.build.buildkit.session import Session
-from cri_runtime.images.layers.header_encoder import header_bytes
 from knarr.rpc.http2.channel import Stream
 from knarr.tasks import in_thread
 from protos.buildkit import buildkit_pb2 as bk
@@ -126,7 +125,7 @@ def _write_headers(fd: int, listing: Sequence[bytes], selected: Iterable[int]) -
     for number in selected:
         if not is_special(file := parse_entry(listing[number])):
             entry = _entry(file)
-            end += os.pwrite(fd, header_bytes(entry), end)
+            end += os.pwrite(fd, entry.tobuf(tarfile.PAX_FORMAT, "utf-8"), end)
             if entry.size:
                 yield number, _Gap(entry.name, end, end + entry.size)
                 end += entry.size + -entry.size % tarfile.BLOCKSIZE
