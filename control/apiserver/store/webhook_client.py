@@ -3,12 +3,14 @@
 import json
 import posixpath
 import ssl
+from contextlib import suppress
 from functools import lru_cache
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from control.api.serialization.scalars import JSON
-from control.apiserver.store.backends import load_ca_bundle, service_address
+from control.apiserver.store.backends import CERTIFICATE, load_ca_bundle, service_address
 from control.apiserver.store.feed import Feed
 from protos.k8s import apiextensions_v1_pb2 as apiextensions
 
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
     from protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook, WebhookClientConfig
 
 REVIEW, BETA_REVIEW = "admission.k8s.io/v1", "admission.k8s.io/v1beta1"
+CAS_TRIED_MAX = 8
 RESPONSE_BYTES_MAX = 16 << 20
 RESPONSE_FIELDS = {"allowed": bool, "status": dict, "patch": str, "warnings": list, "auditAnnotations": dict}
 
@@ -58,14 +61,13 @@ class WebhookClient:
         options = {
             "json": document,
             "params": {"timeout": f"{timeout}s"},
-            "ssl": _tls_context(client.caBundle),
             "headers": {"Accept": "application/json", **({"Host": name} if name else {})},
             "server_hostname": name.partition(":")[0] or None,
             "timeout": aiohttp.ClientTimeout(total=timeout),
             "allow_redirects": False,
         }
         try:
-            async with self._session.post(url, **options) as response:
+            async with await self._post(url, client.caBundle, options) as response:
                 text = b""
                 while part := await response.content.read(RESPONSE_BYTES_MAX - len(text)):
                     text += part
@@ -79,6 +81,22 @@ class WebhookClient:
         if not isinstance(data, dict):
             raise ValueError(f'Post "{display_url}": the response is not an object')
         return data
+
+    async def _post(self, url: str, bundle: bytes, options: dict[str, Any]) -> Any:
+        """Send a request to a server that any CA of the bundle has signed.
+
+        Of several CAs with the same name, as during a rotation, OpenSSL tries only the first. So after a failed
+        handshake, when nothing has been sent yet, each CA is tried on its own.
+        """
+        from aiohttp import ClientConnectorCertificateError
+
+        try:
+            return await self._session.post(url, ssl=_tls_context(bundle), **options)
+        except ClientConnectorCertificateError:
+            for certificate in islice(CERTIFICATE.finditer(bundle), 1, CAS_TRIED_MAX):
+                with suppress(ClientConnectorCertificateError, ValueError):
+                    return await self._session.post(url, ssl=_tls_context(certificate[0]), **options)
+            raise
 
     def _address(self, client: "WebhookClientConfig | apiextensions.WebhookClientConfig") -> tuple[str, str]:
         """(URL, host for its certificate) of a webhook. The host is empty if the URL has it. Raises Unavailable."""

@@ -5,6 +5,7 @@ import base64
 import json
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -112,6 +113,16 @@ def patch_with(*operations: dict[str, Any]) -> Responder:
 
 def deny_with(**status: Any) -> Responder:
     return lambda request: {"allowed": False, "status": status}
+
+
+async def test_any_of_several_cas_with_one_name_may_have_signed(
+    client: Client, hook: Hook, authority: Any, tmp_path: Path
+) -> None:
+    previous = type(authority)(tmp_path / "previous")
+    hook.ca = base64.b64encode(previous.ca.read_bytes() + authority.ca.read_bytes()).decode()
+    await client.create(configuration("Validating", hook.at("/allow", lambda request: {})))
+    await client.create(config_map("a"))
+    assert len(hook.asked) == 1
 
 
 async def test_a_validating_webhook_denies_with_its_reason(client: Client, hook: Hook) -> None:
