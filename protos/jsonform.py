@@ -19,8 +19,8 @@ MESSAGE_NUMBER, FIELD_NUMBER, NESTED_NUMBER = 4, 2, 3
 """The numbers of ``message_type``, ``field`` and ``nested_type`` in descriptor.proto, of which paths consist."""
 
 ENCODINGS = ("duration", "fieldsv1", "intorstring", "microtime", "quantity", "rawextension", "time", "unknown", "verbs")
-SPECIALS = ("either", *ENCODINGS)
-"""The markers for a message that is a single JSON value: its encoding, or ``either`` if one field is the value."""
+SPECIALS = ("either", *ENCODINGS, "atomic")
+"""The markers for a message. With any but ``atomic``, it is a single JSON value: encoded, or ``either`` field."""
 
 
 @dataclass(frozen=True)
@@ -32,6 +32,9 @@ class Form:
     strategy: str = ""
     merge_key: str = ""
     list_type: str = ""
+    go_type: str = ""
+    enum: str = ""
+    default: str = ""
 
 
 Words = dict[str, dict[str, str]]
@@ -42,9 +45,10 @@ If two markers set ``list_type``, the later one in the table takes precedence. N
 """
 ALWAYS: Words = {"always": {"written": "always"}}
 POINTER: Words = {"pointer": {"written": "pointer"}, "null": {"written": "null"}}
-NAMED: Words = {"named NAME": {"json": "{}"}}
+NAMED: Words = {"named NAME": {"json": "{}"}, "type NAME": {"go_type": "{}"}}
+ENUM: Words = {"one of VALUES": {"enum": "{}"}}
 WORDS: dict[str, Words] = {
-    "scalar": {**ALWAYS, **POINTER, **NAMED},
+    "scalar": {**ALWAYS, **POINTER, **NAMED, **ENUM, "default VALUE": {"default": "{}"}},
     "message": {
         **ALWAYS,
         **POINTER,
@@ -52,6 +56,7 @@ WORDS: dict[str, Words] = {
         "inline": {"json": "", "written": "inline"},
         "replace": {"strategy": "replace"},
         "retain keys": {"strategy": "retainKeys"},
+        "atomic": {"list_type": "struct-atomic"},
         "granular": {"list_type": "struct-granular"},
         **NAMED,
     },
@@ -65,6 +70,7 @@ WORDS: dict[str, Words] = {
         "set": {"list_type": "set"},
         "atomic": {"list_type": "atomic"},
         "untyped": {"list_type": ""},
+        **ENUM,
         **NAMED,
     },
 }
@@ -108,8 +114,8 @@ def _blocks(file: FileDescriptorProto) -> Iterator[str]:
 
     def words(path: tuple[int, ...]) -> list[str]:
         location = comments[path]
-        match = MARKER.search(f"{location.leading_comments}\n{location.trailing_comments}")
-        return [" ".join(word.split()) for word in match[1].split(";")] if match else []
+        lines = MARKER.findall(f"{location.leading_comments}\n{location.trailing_comments}")
+        return [" ".join(word.split()) for line in lines for word in line.split(";")]
 
     def visit(name: str, message: DescriptorProto, path: tuple[int, ...]) -> Iterator[str]:
         at = path
@@ -122,7 +128,7 @@ def _blocks(file: FileDescriptorProto) -> Iterator[str]:
         except BadComment as err:
             raise BadComment(f"{file.name}:{comments[at].span[0] + 1}: json: {err}") from None
         head = f"{name}\t{special}".rstrip()
-        yield "\n".join((head, *map("\t".join, rows if special in ("", "either") else [])))
+        yield "\n".join((head, *map("\t".join, rows if special in ("", "atomic", "either") else [])))
         for index, nested in enumerate(message.nested_type):
             if not nested.options.map_entry:
                 yield from visit(f"{name}.{nested.name}", nested, (*path, NESTED_NUMBER, index))

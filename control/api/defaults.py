@@ -5,6 +5,7 @@ Source: the API reference's "Defaults to", kubernetes/pkg/apis/*/v1/defaults.go.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     )
     from protos.k8s.rbac_v1_pb2 import ClusterRoleBinding, RoleBinding
 
+REFERENCE = re.compile(r"(?![0-9a-f]{64}$)([\w.:\[\]-]{1,255}/)?[a-z0-9][a-z0-9._/-]{0,246}(:\w[\w.-]{0,127})?")
 GRACE_S = 30
 AFFINITY_S = 10800
 FILE_MODE = 0o644
@@ -141,8 +143,8 @@ def _default_container(container: core.Container | core.EphemeralContainerCommon
 
 
 def pull_policy(image: str) -> str:
-    """Always for the tag ``latest`` or neither tag nor digest, else IfNotPresent."""
-    if "@" in image:
+    """Always for the tag ``latest`` or neither tag nor digest, else IfNotPresent, also for a malformed name."""
+    if "@" in image or not REFERENCE.fullmatch(image):
         return "IfNotPresent"
     name = image.rsplit("/", 1)[-1]
     tag = name.partition(":")[2]
@@ -173,7 +175,7 @@ def _default_volume(volume: core.Volume) -> None:
             _set_if_absent(projection.serviceAccountToken, expirationSeconds=TOKEN_S)
         _default_fields(projection.downwardAPI.items)
     _default_fields(source.downwardAPI.items)
-    if source.HasField("ephemeral"):
+    if source.ephemeral.HasField("volumeClaimTemplate"):
         _set_if_absent(source.ephemeral.volumeClaimTemplate.spec, volumeMode="Filesystem")
     if source.HasField("image"):
         _set_if_empty(source.image, pullPolicy=pull_policy(source.image.reference))
@@ -280,7 +282,7 @@ def default_job(job: batch.Job) -> None:
         spec.completions = 1
     _set_if_absent(spec, parallelism=1, suspend=False, completionMode="NonIndexed", manualSelector=False)
     _set_if_absent(spec, backoffLimit=INT32_MAX if spec.HasField("backoffLimitPerIndex") else 6)
-    _set_if_empty(spec, podReplacementPolicy="Failed" if spec.HasField("podFailurePolicy") else "TerminatingOrFailed")
+    _set_if_absent(spec, podReplacementPolicy="Failed" if spec.HasField("podFailurePolicy") else "TerminatingOrFailed")
     _default_job_spec(spec)
     if not job.metadata.labels:
         job.metadata.labels.update(spec.template.metadata.labels)
@@ -348,6 +350,15 @@ def default_secret(secret: core.Secret) -> None:
     _set_if_empty(secret, type="Opaque")
 
 
+def default_node(node: core.Node) -> None:
+    """Keep ``podCIDR`` equal to the first of ``podCIDRs``. If they differ, the older field takes precedence."""
+    spec = node.spec
+    if spec.podCIDR and spec.podCIDRs[:1] != [spec.podCIDR]:
+        spec.podCIDRs[:] = [spec.podCIDR]
+    elif spec.podCIDRs:
+        spec.podCIDR = spec.podCIDRs[0]
+
+
 def default_namespace(namespace: core.Namespace) -> None:
     """Fill in the defaults of a namespace."""
     _set_if_empty(namespace.status, phase="Active")
@@ -370,7 +381,7 @@ def default_volume_object(volume: core.PersistentVolume) -> None:
 
 def default_storage_class(storage_class: StorageClass) -> None:
     """Fill in the defaults of a storage class."""
-    _set_if_empty(storage_class, reclaimPolicy="Delete", volumeBindingMode="Immediate")
+    _set_if_absent(storage_class, reclaimPolicy="Delete", volumeBindingMode="Immediate")
 
 
 def default_storage_driver(driver: CSIDriver) -> None:
@@ -424,7 +435,7 @@ def default_priority_level(level: flowcontrol.PriorityLevelConfiguration) -> Non
 
 def default_priority_class(priority_class: PriorityClass) -> None:
     """Fill in the defaults of a priority class."""
-    _set_if_empty(priority_class, preemptionPolicy="PreemptLowerPriority")
+    _set_if_absent(priority_class, preemptionPolicy="PreemptLowerPriority")
 
 
 def default_limit_range(limits: core.LimitRange) -> None:
@@ -495,6 +506,7 @@ def default_definition(definition: CustomResourceDefinition) -> None:
     names = definition.spec.names
     _set_if_empty(names, singular=names.kind.lower(), listKind=f"{names.kind}List" if names.kind else "")
     conversion = definition.spec.conversion
-    _set_if_empty(conversion, strategy="None")
+    if not definition.spec.HasField("conversion"):
+        conversion.strategy = "None"
     if conversion.webhook.clientConfig.HasField("service"):
         _set_if_absent(conversion.webhook.clientConfig.service, port=443)

@@ -42,6 +42,7 @@ ANY_VALUE = "k8s.io.api.apiextensions.v1.JSON"
 REFERENCE = "#/components/schemas/"
 REQUIRED = " Required."
 """The suffix of the comment of a required field."""
+MAP_TYPE = "x-kubernetes-map-type"
 GVK = "x-kubernetes-group-version-kind"
 
 
@@ -94,6 +95,8 @@ class _Schemas:
             special = fields_of(message).special
             type_ = {} if message.full_name == ANY_VALUE else SPECIALS.get(special, ANYTHING)
             schema = self.named[name] = type_ | self._description(message.full_name)
+            if fields_of(message).is_atomic:
+                schema[MAP_TYPE] = "atomic"
             if not special:
                 typed = type_name(class_of(message.full_name))
                 schema |= self._members(TypeMeta.DESCRIPTOR, message) if typed else self._members(message)
@@ -123,14 +126,17 @@ class _Schemas:
 
     def _property(self, field: Field) -> Schema:
         value = self._add(class_of(field.message).DESCRIPTOR) if field.message else SCALARS[field.scalar]
+        if field.enum:
+            value = value | {"enum": [*field.enum]}
+        map_type = field.list_type.partition("-")[2]
+        extensions: Schema = {MAP_TYPE: map_type} if map_type else {}
         if field.map:
-            return {"type": "object", "additionalProperties": value}
-        extensions: Schema = {}
+            return {"type": "object", "additionalProperties": value, **extensions}
         if field.strategy:
             extensions["x-kubernetes-patch-strategy"] = ",".join(field.strategy)
         if field.merge_key:
             extensions["x-kubernetes-patch-merge-key"] = field.merge_key
-        if field.list_type:
+        if field.list_type and field.repeated:
             type_, _, keys = field.list_type.partition(":")
             extensions["x-kubernetes-list-type"] = type_
             if keys:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
     from protos.k8s.batch_v1_pb2 import CronJob, Job
     from protos.k8s.networking_v1_pb2 import Ingress
+    from protos.k8s.storage_v1_pb2 import CSIDriver
 
 IN_NAMES = "this is used in Pod names and hostnames, which can result in surprising behavior"
 IN_HOSTNAME = "this is used in the Pod's hostname, which can result in surprising behavior"
@@ -87,6 +88,9 @@ def named_template_warnings(
 
 def stateful_set_warnings(owner: StatefulSet, is_new: bool) -> Iterator[str]:
     """The warnings about a stateful set."""
+    if owner.spec.revisionHistoryLimit < 0:
+        advice = "a value >= 0 is recommended"
+        yield f"spec.revisionHistoryLimit: a negative value retains all historical revisions; {advice}"
     yield from template_warnings(owner, is_new)
     for index, claim in enumerate(owner.spec.volumeClaimTemplates):
         yield from podwarnings.of_claim_spec(claim.spec, f"spec.volumeClaimTemplates[{index}].spec")
@@ -171,3 +175,15 @@ def _ingress_annotation_warnings(ingress: Ingress) -> Iterator[str]:
             restrictions(ingress)
         except AccessError as err:
             yield f"this Ingress is not served: {err}"
+
+
+def pod_template_warnings(owner: core.PodTemplate, is_new: bool) -> Iterator[str]:
+    """The warnings about a PodTemplate."""
+    yield from podwarnings.of_pod(owner.template.metadata, owner.template.spec, "template.")
+
+
+def driver_warnings(driver: CSIDriver, is_new: bool) -> Iterator[str]:
+    """The warnings about a CSIDriver."""
+    if is_new and driver.spec.tokenRequests and not driver.spec.HasField("serviceAccountTokenInSecrets"):
+        advice = "set to true to prevent possible logging of tokens in volume attributes"
+        yield f"spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, {advice}"

@@ -49,7 +49,8 @@ def default_policy(policy: ValidatingAdmissionPolicy | MutatingAdmissionPolicy) 
     """Fill in the defaults of an admission policy."""
     if not policy.spec.HasField("failurePolicy"):
         policy.spec.failurePolicy = "Fail"
-    _default_match(policy.spec.matchConstraints)
+    if policy.spec.HasField("matchConstraints"):
+        _default_match(policy.spec.matchConstraints)
 
 
 def default_binding(binding: ValidatingAdmissionPolicyBinding | MutatingAdmissionPolicyBinding) -> None:

@@ -4,7 +4,7 @@ A path is a string: ``spec.containers[0].name``. Source: apimachinery, util/vali
 """
 
 import json
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -13,9 +13,12 @@ from google.protobuf.message import Message
 from control.api.errors import Cause
 from control.api.meta import equal
 from control.api.serialization.encode import encode
+from control.api.serialization.fields import enum_of
 
 ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t": r"\t", "\v": r"\v"}
 ESCAPES |= {'"': r"\"", "\\": r"\\"}
+ROOT = "<nil>"
+"""The path of the object itself."""
 IMMUTABLE = "field is immutable"
 CAUSES_MAX, TEXT_MAX = 200, 8192
 """The maximum number of errors for one object, and of characters in an error's path, message and detail."""
@@ -99,6 +102,27 @@ class FieldErrors:
                 self.required(path)
         elif value not in supported:
             self.not_supported(path, value, supported, in_order)
+
+    def enum(self, parent: str, message: Message, name: str) -> None:
+        """NotSupported when a field is set to a value that its enum does not have."""
+        value, path = getattr(message, name), f"{parent}.{name}"
+        if message.HasField(name) and value not in (supported := enum_of(message, name)):
+            self.not_supported(path, value, supported)
+
+    def name(self, path: str, name: str, rule: Callable[[str], Iterable[str]], detail: str = "") -> None:
+        """Required, with ``detail``, when empty. Otherwise the name must satisfy ``rule``."""
+        if name:
+            self.invalid_for_each(path, name, rule(name))
+        else:
+            self.required(path, detail)
+
+    def unique(self, path: str, values: Iterable[Hashable]) -> None:
+        """Duplicate for each item of a list that repeats an earlier one."""
+        seen = set()
+        for index, value in enumerate(values):
+            if value in seen:
+                self.duplicate(f"{path}[{index}]", value)
+            seen.add(value)
 
     def unique_name(self, path: str, name: str, rule: Callable[[str], Iterable[str]], seen: set[str]) -> None:
         """Check that the name is set, satisfies ``rule`` and is not in ``seen``. Add it to ``seen``."""

@@ -289,7 +289,7 @@ def cidr(text: str) -> list[str]:
         ipaddress.ip_network(text, strict=False)
     except ValueError:
         return problem
-    return [] if re.search("/[0-9]+$", text) else problem
+    return [] if re.search("/[0-9]+$", text) and "%" not in text else problem
 
 
 def first_cidr(text: str) -> list[str]:
@@ -298,3 +298,19 @@ def first_cidr(text: str) -> list[str]:
     if problems or ipaddress.ip_interface(text).ip == ipaddress.ip_network(text, strict=False).network_address:
         return problems
     return ["must not have bits set beyond the prefix length"]
+
+
+def group_version(text: str) -> list[str]:
+    """An apiVersion."""
+    return [f"unexpected GroupVersion string: {text}"] if text.count("/") > 1 else []
+
+
+def kind(text: str) -> list[str]:
+    """The name of a kind."""
+    problems = dns_1035(text.lower())
+    return [f"may have mixed case, but should otherwise match: {','.join(problems)}"] if problems else []
+
+
+def joined(problems: list[str]) -> list[str]:
+    """All problems as one message."""
+    return [",".join(problems)] if problems else []

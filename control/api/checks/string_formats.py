@@ -3,8 +3,6 @@
 Source: apiextensions-apiserver, validation/formats.go; kube-openapi, validation/strfmt.
 """
 
-import base64
-import binascii
 import datetime
 import ipaddress
 import re
@@ -16,8 +14,9 @@ from control.api.formats import patterns, times
 from knarr.units import parse_duration
 
 UUID = "(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?%s[0-9a-f]{3}-?%s[0-9a-f]{3}-?[0-9a-f]{12}"
+BASE64 = "[A-Za-z0-9+/]"
 COLOR = r"\s*(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])\s*"
-HOSTNAME = r"(?i)[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*\.?"
+HOSTNAME = r"(?i)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*\.?"
 
 
 def _parses(parse: Callable[[str], object]) -> Callable[[str], bool]:
@@ -26,7 +25,7 @@ def _parses(parse: Callable[[str], object]) -> Callable[[str], bool]:
     def test(text: str) -> bool:
         try:
             parse(text)
-        except (ValueError, binascii.Error):
+        except ValueError:
             return False
         return True
 
@@ -67,7 +66,7 @@ def _is_card_number(text: str) -> bool:
 
 FORMATS: dict[str, Callable[[str], bool]] = {
     "bsonobjectid": _matches("[0-9a-fA-F]{24}"),
-    "byte": _parses(lambda text: base64.b64decode(text, validate=True)),
+    "byte": _matches(f"({BASE64}{{4}})*{BASE64}{{2}}(==|{BASE64}=|{BASE64}{{2}})"),
     "cidr": lambda text: not names.cidr(text),
     "creditcard": _is_card_number,
     "date": _parses(lambda text: datetime.datetime.strptime(text, "%Y-%m-%d")),
@@ -77,7 +76,7 @@ FORMATS: dict[str, Callable[[str], bool]] = {
     "hexcolor": _matches("#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})"),
     "hostname": lambda text: len(text) <= 255 and _matches(HOSTNAME)(text),
     "ipv4": _parses(ipaddress.IPv4Address),
-    "ipv6": _parses(ipaddress.IPv6Address),
+    "ipv6": lambda text: ":" in text and names.parse_address(text) is not None,
     "isbn": lambda text: _is_isbn10(text) or _is_isbn13(text),
     "isbn10": _is_isbn10,
     "isbn13": _is_isbn13,

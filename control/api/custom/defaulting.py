@@ -35,6 +35,8 @@ def _fill(value: JSON, schema: dict[str, Any], copy: Callable[[JSON], JSON]) -> 
         for key, child in list(_known_members(value, schema)):
             if value[key] is None and not child.get("nullable"):
                 del value[key]
+                if child.get("default") is not None:
+                    value[key] = copy(child["default"])
         for key, child in schema.get("properties", {}).items():
             if child.get("default") is not None and key not in value:
                 value[key] = copy(child["default"])

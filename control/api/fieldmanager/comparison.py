@@ -42,6 +42,8 @@ def compare(type_: Type, old: Any, new: Any) -> Changes:
             changed[key] = _all_fields(type_, key, value)
         elif (previous := before[key]) != value:
             old_type, new_type = _child_type(type_, key, previous), _child_type(type_, key, value)
+            if value is None:  # null empties a value without a schema, like one with a schema
+                new_type = old_type
             if old_type.kind == new_type.kind == "atomic":
                 if not _is_equal(previous, value):
                     changed[key] = {}

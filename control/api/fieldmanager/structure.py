@@ -8,6 +8,7 @@ Source: structured-merge-diff, typed/; its schema of the Kubernetes API.
 from __future__ import annotations
 
 import json
+from collections import deque
 from collections.abc import Callable, Mapping
 from functools import cache
 from types import MappingProxyType
@@ -17,33 +18,14 @@ from control.api.fieldmanager.fieldsets import SELF, Tree, has
 from control.api.kind import Kind
 from control.api.serialization.decode import class_of
 from control.api.serialization.fields import Field, fields_of
-from control.api.serialization.scalars import JSON
+from control.api.serialization.pruning import EMBEDDED, PRESERVE
+from control.api.serialization.scalars import JSON, describe
+from protos.k8s.meta_v1_pb2 import ObjectMeta
 
 if TYPE_CHECKING:
     from control.api.kind import MessageDescriptor
 
-CORE, META = "k8s.io.api.core.v1.", "k8s.io.apimachinery.pkg.apis.meta.v1."
-ATOMIC = frozenset(
-    {
-        *(f"{CORE}{name}KeySelector" for name in ("ConfigMap", "File", "Secret")),
-        *(f"{CORE}{name}Reference" for name in ("LocalObject", "Object", "Secret", "TypedLocalObject")),
-        *(f"{CORE}{name}" for name in ("NodeSelector", "NodeSelectorTerm", "TopologySelectorTerm", "ScopeSelector")),
-        *(
-            f"{CORE}{name}"
-            for name in ("ObjectFieldSelector", "ResourceFieldSelector", "EndpointAddress", "EndpointPort")
-        ),
-        *(f"{META}{name}" for name in ("LabelSelector", "OwnerReference")),
-        "k8s.io.api.autoscaling.v1.CrossVersionObjectReference",
-        "k8s.io.api.discovery.v1.EndpointPort",
-        "k8s.io.api.networking.v1.ServiceBackendPort",
-        "k8s.io.api.rbac.v1.RoleRef",
-        "k8s.io.api.rbac.v1.Subject",
-    }
-)
-"""Messages that are atomic."""
 META_MEMBERS = ("apiVersion", "kind", "metadata")
-KEY_DEFAULTS = {"protocol": "TCP"}
-"""Keys of list items that may be omitted, and their defaults."""
 
 
 class Type(NamedTuple):
@@ -51,26 +33,27 @@ class Type(NamedTuple):
 
     ``kind`` is atomic, struct, map, set, list or any, which means struct for an object and atomic for other values.
     ``below`` returns the type of a member by its name, or the type of all items. ``keys`` has the members that identify
-    the items of a list, with their defaults.
+    the items of a list, with their defaults. ``is_declared`` is false for a member that the schema does not name.
     """
 
     kind: str
     below: Callable[[str], Type] = lambda name: ATOM
     keys: Mapping[str, JSON] = MappingProxyType({})
+    is_declared: bool = True
 
     def of(self, value: JSON) -> Type:
         """The type of ``value``, with ``any`` resolved."""
         if self.kind != "any":
             return self
-        return Type("struct", self.below) if isinstance(value, dict) else ATOM
+        return self._replace(kind="struct") if isinstance(value, dict) else ATOM
 
 
 ATOM: Type = Type("atomic")
-ANY: Type = Type("any", lambda name: ANY)
+ANY: Type = Type("any", lambda name: ANY, is_declared=False)
 
 
 class ItemKeyError(ValueError):
-    """An item of a list has no unique key."""
+    """An item of a list has no unique key, or a value is not the list or object that its type requires."""
 
 
 def of_kind(kind: Kind) -> Type:
@@ -97,15 +80,24 @@ def _of_field(field: Field) -> Type:
     if not field.repeated:
         separable = descriptor is not None and field.list_type == "struct-granular"
         inner = descriptor if separable else _unless_atomic(field.message)
-        return ATOM if inner is None else of_message(inner)
+        return ATOM if inner is None or field.list_type == "struct-atomic" else of_message(inner)
     if field.list_type == "set":
         return Type("set")
     keys = field.list_type.partition("map:")[2]
-    return (
-        Type("list", _all(_unless_atomic(field.message)), {key: KEY_DEFAULTS.get(key) for key in keys.split(",")})
-        if keys
-        else ATOM
+    if not keys or descriptor is None:
+        return ATOM
+    members = fields_of(descriptor).members
+    return Type(
+        "list", _all(_unless_atomic(field.message)), {key: _key_default(members[key][1]) for key in keys.split(",")}
     )
+
+
+def _key_default(field: Field) -> JSON:
+    if field.default:
+        return json.loads(field.default)
+    if field.always and not field.pointer:
+        return "" if field.scalar == "string" else 0
+    return None
 
 
 def _all(descriptor: MessageDescriptor | None) -> Callable[[str], Type]:
@@ -127,8 +119,14 @@ def of_schema(schema: Mapping[str, Any]) -> Type:
     if isinstance(others, dict) and not properties:
         return Type("map", lambda name: of_schema(others))
     if schema.get("type") == "object":
-        return Type("struct", lambda name: of_schema(properties[name]) if name in properties else ANY)
-    return ANY if schema.get("x-kubernetes-preserve-unknown-fields") else ATOM
+        return Type("struct", lambda name: _of_member(schema, name))
+    return ANY._replace(is_declared=True) if schema.get(PRESERVE) else ATOM
+
+
+def _of_member(schema: Mapping[str, Any], name: str) -> Type:
+    if name == "metadata" and schema.get(EMBEDDED):
+        return of_message(ObjectMeta.DESCRIPTOR)
+    return of_schema(schema["properties"][name]) if name in schema.get("properties", ()) else ANY
 
 
 def _descriptor(message: str) -> MessageDescriptor | None:
@@ -138,7 +136,8 @@ def _descriptor(message: str) -> MessageDescriptor | None:
 
 
 def _unless_atomic(message: str) -> MessageDescriptor | None:
-    return None if message in ATOMIC else _descriptor(message)
+    descriptor = _descriptor(message)
+    return None if descriptor is None or fields_of(descriptor).is_atomic else descriptor
 
 
 def _parts(type_: Type, value: JSON) -> list[tuple[str, Type, JSON]]:
@@ -155,14 +154,17 @@ def item_key(type_: Type, item: JSON) -> str:
 
 
 def _members(value: JSON) -> list[tuple[str, JSON]]:
-    return [(name, item) for name, item in value.items() if item is not None] if isinstance(value, dict) else []
+    return [*value.items()] if isinstance(value, dict) else []
 
 
 def _keys(type_: Type, item: JSON) -> dict[str, JSON]:
-    keys = {name: item.get(name, default) for name, default in type_.keys.items()} if isinstance(item, dict) else {}
-    missing = [name for name in type_.keys if keys.get(name) is None]
-    if missing:
-        raise ItemKeyError(f"an item of a list needs {' and '.join(missing)}, which identifies it")
+    keys = {
+        name: item.get(name, default)
+        for name, default in type_.keys.items()
+        if isinstance(item, dict) and (name in item or default is not None)
+    }
+    if not keys:
+        raise ItemKeyError(f"an item of a list needs {' and '.join(type_.keys)}, which identifies it")
     return keys
 
 
@@ -176,13 +178,21 @@ def _assemble(type_: Type, parts: list[JSON], keys: list[str]) -> JSON:
 
 
 def owned_by(type_: Type, value: JSON) -> Tree:
-    """The fields that a configuration sets. The client that applies it becomes their owner. Raises ItemKeyError."""
+    """The fields that a configuration sets, even to null. Its applier becomes their owner. Raises ItemKeyError."""
+    is_list = type_.kind in ("set", "list")
+    if value is not None and not isinstance(value, list if is_list else dict):
+        raise ItemKeyError(f"expected {'a list' if is_list else 'an object'}, got {describe(value)}")
     tree: Tree = {}
     for key, inner, item in _parts(type_, value):
-        if key in tree and type_.kind == "list":
-            raise ItemKeyError(f"two items of a list have the same {' and '.join(type_.keys)}: {key.partition(':')[2]}")
+        if key in tree:
+            raise ItemKeyError(f"two items of a list have the same {' and '.join(type_.keys) or 'value'}: {key[2:]}")
+        if is_list and item is None:
+            raise ItemKeyError("an item of a set cannot be null")
         children = {} if inner.kind == "atomic" else owned_by(inner, item)
-        tree[key] = {SELF: {}, **children} if children and type_.kind != "struct" else children
+        if type_.kind != "struct" or not inner.is_declared:
+            tree[key] = {SELF: {}, **children} if children else {}
+        elif children or inner.kind == "atomic" or item in (None, {}):
+            tree[key] = children
     return tree
 
 
@@ -210,28 +220,35 @@ def merge(type_: Type, live: JSON, config: JSON) -> JSON:
 
 def _in_order(old: list[Any], new: list[Any], desired: set[str]) -> list[Any]:
     """All parts of both values. The new ones keep their order; parts that only ``old`` has stay between them."""
-    result, rest = [], iter(new)
+    existing, rest = {part[0] for part in old}, deque(new)
+    shared = deque(part[0] for part in new if part[0] in existing)
+    result = []
     for part in old:
-        following = next(rest, None) if part[0] in desired else part
-        result += [following] if following else []  # ``old`` may have the same item twice, ``new`` only once
+        if part[0] not in desired:
+            result.append(part)
+        elif shared and part[0] == shared[0]:
+            shared.popleft()
+            while rest[0][0] != part[0]:
+                result.append(rest.popleft())
+            result.append(rest.popleft())
     return [*result, *rest]
 
 
-def remove(type_: Type, value: JSON, fields: Tree) -> JSON:
-    """Remove the ``fields`` from ``value``, and the parts that are empty afterwards.
+def remove(type_: Type, value: JSON, previous: Tree, owned: Tree) -> JSON:
+    """Remove the fields that an applier had in ``previous``, unless they are still ``owned`` by any manager.
 
-    An item of a list or map is removed with everything in it. A member of an object that contains other fields is
-    removed only when none of them is left.
+    A member of a struct counts as owned if anything in it is. A removed field takes its unowned defaults with it.
     """
-    keys, parts = [], []
+    keys, parts, is_struct = [], [], type_.kind == "struct"
     for key, inner, item in _parts(type_, value):
-        node = fields.get(key)
-        if node is not None:
-            if inner.kind == "atomic" or (has(node) and type_.kind != "struct"):
+        if (node := previous.get(key)) is not None:
+            is_owned = key in owned and (is_struct or has(owned[key]))
+            if not is_owned and (is_struct or has(node)):
                 continue
-            item = remove(inner, item, node)
-            if not item:
-                continue
+            if item and inner.kind != "atomic":
+                item = remove(inner, item, node, owned.get(key, {}))
+                if item == []:
+                    continue
         keys.append(key)
         parts.append(item)
     return _assemble(type_, parts, keys)

@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Protocol
 
 SYNTAX = re.compile(r"([+-]?)(\d{1,1000}(?:\.\d{0,1000})?|\.\d{1,1000})([numkMGTPE]|[KMGTPE]i|[eE][+-]?\d{1,1000})?")
+GO_PATTERN = "^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$"
 DECIMAL = {"n": -9, "u": -6, "m": -3, "": 0, "k": 3, "M": 6, "G": 9, "T": 12, "P": 15, "E": 18}
 BINARY = {"": 0, "Ki": 10, "Mi": 20, "Gi": 30, "Ti": 40, "Pi": 50, "Ei": 60}
 MAX = Fraction(2**63 - 1)
@@ -33,6 +34,13 @@ class QuantityLike(Protocol):
 def parse(value: str | int | float) -> Fraction:
     """The exact value, finer than nano rounded away from zero, capped at 2**63-1. Raises QuantityError."""
     return _split(value)[0]
+
+
+def kubernetes_error(text: str) -> str:
+    """Kubernetes' message for text that is not a quantity."""
+    if re.fullmatch(GO_PATTERN, text[:100]):
+        return "unable to parse quantity's suffix"
+    return f"quantities must match the regular expression '{GO_PATTERN}'"
 
 
 def parse_uncapped(text: str) -> Fraction:

@@ -99,6 +99,7 @@ KINDS = (
         namespaced=False,
         subresources="status proxy",
         storage_path="minions",
+        defaults="control.api.defaults:default_node",
         validation="control.api.validation.cluster:validate_node",
         update_validation="control.api.validation.cluster:validate_node_update",
         status_is_checked=True,
@@ -157,6 +158,8 @@ KINDS = (
         namespaced=True,
         subresources="token",
         validation="control.api.validation.configuration:validate_service_account",
+        on_create="control.apiserver.admission.strategy:trim_secret_references",
+        on_update="control.apiserver.admission.strategy:trim_secret_references",
         description="control.api.describers.rbac:describe_service_account",
     ),
     GROUP.kind(
@@ -239,6 +242,7 @@ KINDS = (
         namespaced=True,
         defaults="control.api.defaults:default_pod_template",
         validation="control.api.validation.workloads:validate_pod_template_object",
+        warnings="control.api.admission.warnings:pod_template_warnings",
         columns="NAME|CONTAINERS=template.spec.containers[].name|IMAGES=template.spec.containers[].image"
         "|POD LABELS=template.metadata.labels",
     ),

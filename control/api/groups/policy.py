@@ -11,6 +11,7 @@ KINDS = (
         short_names="pdb",
         namespaced=True,
         subresources="status",
+        names="control.api.checks.names:path_segment",
         validation="control.api.validation.workloads:validate_budget",
         status_validation="control.api.validation.statuses:validate_budget_status",
         columns="NAME|MIN AVAILABLE|MAX UNAVAILABLE|ALLOWED DISRUPTIONS=status.disruptionsAllowed|AGE",

@@ -25,6 +25,7 @@ KINDS = (
         defaults="control.api.defaults:default_storage_driver",
         validation="control.api.validation.csi:validate_driver",
         update_validation="control.api.validation.csi:validate_driver_update",
+        warnings="control.api.admission.warnings:driver_warnings",
         columns="NAME|ATTACHREQUIRED=spec.attachRequired|PODINFOONMOUNT=spec.podInfoOnMount"
         "|STORAGECAPACITY=spec.storageCapacity|TOKENREQUESTS|REQUIRESREPUBLISH=spec.requiresRepublish"
         "|MODES=spec.volumeLifecycleModes or <none>|AGE",

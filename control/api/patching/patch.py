@@ -232,6 +232,8 @@ def _merge_member(
     field = find_field(descriptor, key)
     if value is None:
         result.pop(key, None)
+    elif isinstance(value, list) and key not in result and not any(value):
+        result[key] = copy.deepcopy(value)  # nothing is merged, so validation reports the missing keys
     elif isinstance(value, list) and field is not None and "merge" in field.strategy:
         before = result.get(key) or []
         order = patch.get(ORDER + key) or [item for item in value if not (isinstance(item, dict) and DIRECTIVE in item)]

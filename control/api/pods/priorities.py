@@ -28,7 +28,10 @@ def assign(spec: core.PodSpec, priority_class: PriorityClass | None) -> None:
     spec.priority = value
     if priority_class is not None:
         spec.priorityClassName = priority_class.metadata.name
-    if not spec.preemptionPolicy:
-        spec.preemptionPolicy = (
-            priority_class.preemptionPolicy if priority_class is not None else ""
-        ) or "PreemptLowerPriority"
+    policy = (priority_class.preemptionPolicy if priority_class is not None else "") or "PreemptLowerPriority"
+    if spec.HasField("preemptionPolicy") and spec.preemptionPolicy != policy:
+        raise ValueError(
+            f"the string value of PreemptionPolicy ({spec.preemptionPolicy}) must not be provided in pod spec; "
+            f"priority admission controller computed {policy} from the given PriorityClass name"
+        )
+    spec.preemptionPolicy = policy

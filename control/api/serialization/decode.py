@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from protos.k8s.apiextensions_v1_pb2 import JSONSchemaProps
 
 INT_BITS = {"int32": 31, "int64": 63}
+ZERO = {"string": "", "bytes": "", "bool": False, "int32": 0, "int64": 0, "double": 0}
+"""What null means as an item of a list or map."""
 UNKNOWN = "unknown field"
 SENSITIVE_TYPE = "k8s.io.api.core.v1.Secret"
 """The type whose values must not appear in errors, since errors go to terminals, logs and events."""
@@ -195,9 +197,9 @@ class _Decoder:
         for key, item in value.items():
             item_path = f"{path}[{key}]"
             if field.message:
-                self.fill(target[str(key)], item, item_path)
+                self._fill_item(target[str(key)], item, item_path)
             else:
-                decoded = self._scalar(field, "" if item is None else item, item_path)
+                decoded = self._scalar(field, ZERO[field.scalar] if item is None else item, item_path)
                 if decoded is not None:
                     target[str(key)] = decoded
 
@@ -208,13 +210,16 @@ class _Decoder:
         for index, item in enumerate(value):
             item_path = f"{path}[{index}]"
             if field.message:
-                inner = target.add()
-                is_value = fields_of(inner.DESCRIPTOR).special  # null may be a value, as in a schema's enum
-                self.fill(inner, {} if item is None and not is_value else item, item_path)
+                self._fill_item(target.add(), item, item_path)
             else:
-                decoded = self._scalar(field, item, item_path)
+                decoded = self._scalar(field, ZERO[field.scalar] if item is None else item, item_path)
                 if decoded is not None:
                     target.append(decoded)
+
+    def _fill_item(self, target: Message, item: JSON, path: str) -> None:
+        if item is None:  # for other messages null is a value, as in a schema's enum
+            item = {"": {}, "quantity": "0", "verbs": []}.get(fields_of(target.DESCRIPTOR).special)
+        self.fill(target, item, path)
 
     def _scalar(self, field: Field, value: JSON, path: str) -> Any:
         """Convert ``value`` to the field's type. If that fails, record the error and return None."""
@@ -279,7 +284,7 @@ def _bytes(value: JSON, scalar: str) -> bytes:
     if not isinstance(value, str):
         raise ValueError(f"expected a base64 string, got {describe(value)}")
     try:
-        return base64.b64decode("".join(value.split()), validate=True)
+        return base64.b64decode(value.replace("\n", "").replace("\r", ""), validate=True)
     except (binascii.Error, ValueError) as err:
         raise ValueError(f"not base64: encode it, or use stringData in a Secret (got {describe(value)})") from err
 

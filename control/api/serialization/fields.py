@@ -32,7 +32,10 @@ class Field:
     Other fields treat zero and unset alike, and are then omitted unless ``always`` is set.
 
     ``strategy`` and ``merge_key`` belong to strategic merge patches, ``list_type`` to server-side apply: atomic, set or
-    ``map:`` and its keys for lists; map-atomic, map-granular or struct-granular for others.
+    ``map:`` and its keys for lists; map-atomic, map-granular, struct-atomic or struct-granular for others.
+
+    ``go_type`` is the name of the Go type of the field or its items, if it has its own. ``enum`` has the values that
+    Kubernetes publishes. ``default`` is the JSON of the value that an omitted key of a list item has.
     """
 
     name: str
@@ -47,6 +50,9 @@ class Field:
     strategy: tuple[str, ...]
     merge_key: str
     list_type: str
+    go_type: str
+    enum: tuple[str, ...]
+    default: str
 
 
 @dataclass(frozen=True)
@@ -56,12 +62,14 @@ class Fields:
     ``special`` is set if the whole message is one JSON value. It names the encoding in ``scalars``, or is ``either``
     if the value is that of one of the fields. ``members`` maps the name of a JSON member to the names of the inlined
     fields that lead to it, and to its field. ``rest`` names the field that holds all other members, if any may exist.
+    A message that ``is_atomic`` is owned as a whole in server-side apply.
     """
 
     special: str
     ordered: tuple[Field, ...]
     members: dict[str, tuple[tuple[str, ...], Field]]
     rest: str = ""
+    is_atomic: bool = False
 
 
 SCALARS = {
@@ -82,6 +90,11 @@ def fields_of(descriptor: "MessageDescriptor") -> Fields:
     if fields is None:
         fields = _resolved[descriptor.full_name] = _resolve(descriptor)
     return fields
+
+
+def enum_of(message: Any, member: str) -> tuple[str, ...]:
+    """The values that a member of a message, or of its class, can have."""
+    return fields_of(message.DESCRIPTOR).members[member][1].enum
 
 
 def descriptions() -> dict[str, str]:
@@ -112,8 +125,8 @@ def _blocks() -> dict[str, tuple[str, str]]:
 def _resolve(descriptor: Any) -> Fields:
     name = CUSTOM if descriptor.file.package == "custom" else descriptor.full_name
     special, rows = _blocks().get(name, ("", ""))
-    ordered = tuple(_field(descriptor, *line.split("\t")) for line in rows.splitlines())
-    if special:
+    ordered = tuple(_field(descriptor, line) for line in rows.splitlines())
+    if special not in ("", "atomic"):
         return Fields(special, ordered, {})
     members: dict[str, tuple[tuple[str, ...], Field]] = {}
     rest = ""
@@ -124,11 +137,12 @@ def _resolve(descriptor: Any) -> Fields:
             members.update({name: ((field.name, *chain), leaf) for name, (chain, leaf) in inner.members.items()})
         else:
             members[field.json] = ((), field)
-    return Fields("", ordered, members, rest)
+    return Fields("", ordered, members, rest, special == "atomic")
 
 
-def _field(message: Any, name: str, json: str, presence: str, strategy: str, merge_key: str, list_type: str) -> Field:
+def _field(message: Any, line: str) -> Field:
     """Build a Field from a line of the table."""
+    name, json, presence, strategy, merge_key, list_type, go_type, enum, default = line.split("\t")
     proto = message.fields_by_name[name]
     is_map = proto.message_type is not None and proto.message_type.GetOptions().map_entry
     value = proto.message_type.fields_by_name["value"] if is_map else proto
@@ -145,4 +159,7 @@ def _field(message: Any, name: str, json: str, presence: str, strategy: str, mer
         strategy=tuple(strategy.split(",")) if strategy else (),
         merge_key=merge_key,
         list_type=list_type,
+        go_type=go_type,
+        enum=tuple(enum.replace('""', "").split(",")) if enum else (),
+        default=default,
     )

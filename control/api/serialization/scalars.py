@@ -51,12 +51,19 @@ def expect_string(value: JSON, expected: str) -> str:
     return value
 
 
+def _parse_time(value: JSON) -> tuple[int, int]:
+    instant = times.parse_rfc3339(expect_string(value, "a time"))
+    if not value.isupper():
+        raise ValueError(f"{value!r} is not a time: write T and Z in upper case")
+    return instant
+
+
 def _encode_time(message: Time) -> JSON:
     return None if times.is_zero(message) else times.format_seconds(message.seconds)
 
 
 def _decode_time(value: JSON, message: Time) -> None:
-    message.seconds, _ = times.parse_rfc3339(expect_string(value, "a time"))
+    message.seconds, _ = _parse_time(value)
 
 
 def _encode_microtime(message: MicroTime) -> JSON:
@@ -64,7 +71,7 @@ def _encode_microtime(message: MicroTime) -> JSON:
 
 
 def _decode_microtime(value: JSON, message: MicroTime) -> None:
-    message.seconds, nanos = times.parse_rfc3339(expect_string(value, "a time"))
+    message.seconds, nanos = _parse_time(value)
     message.nanos = nanos // 1000 * 1000
 
 
@@ -83,7 +90,7 @@ def _encode_quantity(message: Quantity) -> JSON:
 def _decode_quantity(value: JSON, message: Quantity) -> None:
     if isinstance(value, bool) or not isinstance(value, str | int | float):
         raise ValueError(f"expected a quantity such as 500m or 1Gi, got {describe(value)}")
-    message.string = quantity.canonical(value)
+    message.string = quantity.canonical(value.strip(" ") if isinstance(value, str) else value)
 
 
 def _encode_intorstring(message: IntOrString) -> JSON:

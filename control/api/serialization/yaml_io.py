@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     _LoaderBase = yaml.SafeLoader  # CSafeLoader has the same constructor methods
 else:
     _LoaderBase = _Base
-_Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+_Dumper: Any = type("Dumper", (getattr(yaml, "CSafeDumper", yaml.SafeDumper),), {})
+# Go reads these letters as booleans, so as strings they need quotes.
+_Dumper.add_implicit_resolver("tag:yaml.org,2002:bool", re.compile("^[yYnN]$"), list("yYnN"))
 TIMESTAMP, INTEGER = "tag:yaml.org,2002:timestamp", "tag:yaml.org,2002:int"
 FLOAT = "tag:yaml.org,2002:float"
 VALUE, MERGE = "tag:yaml.org,2002:value", "tag:yaml.org,2002:merge"

@@ -7,17 +7,18 @@ The rules are in one file per group of kinds. objectmeta.py checks the metadata 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import reduce
 from typing import TYPE_CHECKING, Any
 
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.custom.correlation import ABSENT
+from control.api.checks.field_errors import NULL, ROOT, FieldErrors
+from control.api.custom.correlation import ABSENT, old_member
 from control.api.errors import Cause
 from control.api.kind import Custom, Kind, load
 from control.api.kinds import by_message
 from control.api.serialization.encode import to_json
-from control.api.serialization.scalars import JSON
+from control.api.serialization.scalars import JSON, MAX_INT32
 from control.api.validation.cluster import validate_finalize_update
-from control.api.validation.custom import check
+from control.api.validation.custom import check, check_part
 from control.api.validation.objectmeta import validate_meta, validate_meta_update
 from control.api.validation.podupdates import validate_ephemeral_update as validate_ephemeral_update_of
 from control.api.validation.resize import validate_resize
@@ -29,6 +30,13 @@ if TYPE_CHECKING:
 DUPLICATE = "FieldValueDuplicate"
 BLOCKING = tuple(f"FieldValue{name}" for name in ("NotSupported", "Required", "TooLong", "TooMany", "TypeInvalid"))
 """Errors after which CEL rules do not run: their types and cost estimates rely on the schema."""
+ONLY_CHECKED_ON_CREATE = {
+    "PriorityClass": ("preemptionPolicy",),
+    "ResourceClaim": ("spec",),
+    "ServiceCIDR": ("spec",),
+    "StatefulSet": ("spec.volumeClaimTemplates", "spec.serviceName"),
+}
+"""Immutable fields. The only error for an update of one is that it has changed."""
 RULES_SKIPPED = (
     "some validation rules were not checked because the object was invalid; "
     "correct the existing errors to complete validation"
@@ -64,7 +72,8 @@ def validate_update(new: ApiObject, old: ApiObject, kind: Kind | None = None) ->
     validate_meta_update(new.metadata, old.metadata, errors)
     all_causes = validate(new, kind)
     known = validate(old, kind) if all_causes else []
-    errors.causes += [cause for cause in all_causes if cause not in known]
+    immutable = ONLY_CHECKED_ON_CREATE.get(kind.native, ())
+    errors.causes += [cause for cause in all_causes if cause not in known and not cause.field.startswith(immutable)]
     load(kind.update_validation)(new, old, errors)
     return errors.causes
 
@@ -89,7 +98,7 @@ def validate_part(
     if kind.custom:
         errors = _validate_custom_update(new, old, kind, kind.custom, only_status=subresource == "status")
         for cause in errors.tolerated.causes:
-            warn(f"{cause.field or '<nil>'}: {cause.message}")
+            warn(f"{cause.field}: {cause.message}")
         return errors.causes
     if not subresource or kind.status_is_checked:
         return validate_update(new, old, kind)
@@ -124,29 +133,48 @@ def _check_custom(
     Values that ``old`` also has may be invalid, because ``old`` may have been stored under another schema.
     """
     data, before = to_json(new), None if old is None else to_json(old)
-    schema = custom.schema
-    if only_status:
-        schema = {"properties": {"status": schema.get("properties", {}).get("status", {})}}
-    causes = _schema_errors(data, schema)
+    causes = _schema_errors(data, custom.schema, only_status)
     if causes and before is not None:
-        causes = _schema_errors(data, schema, before)
+        causes = _schema_errors(data, custom.schema, only_status, before)
         if any(cause.reason == DUPLICATE for cause in _schema_errors(before, custom.schema)):
             causes = [cause for cause in causes if cause.reason != DUPLICATE]
     errors.causes += causes
+    if custom.version.subresources.HasField("scale"):
+        _check_scale(custom, data, before, errors)
     if not custom.has_rules:
         return
     if any(cause.reason in BLOCKING for cause in errors.causes):
-        errors.invalid("<nil>", NULL, RULES_SKIPPED)
+        errors.invalid(ROOT, NULL, RULES_SKIPPED)
     else:
         from control.api.custom.cel_rules import check_rules
 
         check_rules(data, before, custom.schema, errors)
 
 
-def _schema_errors(data: JSON, schema: dict[str, Any], old: JSON = ABSENT) -> list[Cause]:
+def _schema_errors(data: JSON, schema: dict[str, Any], only_status: bool = False, old: JSON = ABSENT) -> list[Cause]:
     errors = FieldErrors()
-    check(data, schema, "", errors, old)
+    if not only_status:
+        check(data, schema, "", errors, old)
+    elif "status" in data:
+        check_part(
+            data["status"], schema.get("properties", {}).get("status", {}), "status", errors, old_member(old, "status")
+        )
     return errors.causes
+
+
+def _check_scale(custom: Custom, new: JSON, old: JSON, errors: FieldErrors) -> None:
+    """The replica counts must fit into a Scale."""
+    scale = custom.version.subresources.scale
+    for path in (scale.specReplicasPath, scale.statusReplicasPath):
+        count, before = (reduce(old_member, path.split(".")[1:], data) for data in (new, old))
+        if count in (ABSENT, None, before):
+            continue
+        if type(count) is not int:
+            errors.invalid(path, 0, f"{path} accessor error: {count} is not of the type int64")
+        elif count < 0:
+            errors.invalid(path, count, "should be a non-negative integer")
+        elif count > MAX_INT32:
+            errors.invalid(path, count, f"should be less than or equal to {MAX_INT32}")
 
 
 def validate_ephemeral_update(new: core.Pod, old: core.Pod) -> list[Cause]:

@@ -32,6 +32,9 @@ def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: Fie
     if spec.maxReplicas < spec.minReplicas:
         errors.invalid("spec.maxReplicas", spec.maxReplicas, "must be greater than or equal to `minReplicas`")
     _validate_reference(spec.scaleTargetRef, "spec.scaleTargetRef", errors)
+    target = spec.scaleTargetRef
+    if target.kind != "ReplicationController" and not target.apiVersion.rpartition("/")[0]:
+        errors.invalid("spec.scaleTargetRef.apiVersion", target.apiVersion, "apiVersion must specify API group")
     for index, metric in enumerate(spec.metrics):
         _validate_metric(metric, f"spec.metrics[{index}]", errors)
     for name in ("scaleUp", "scaleDown"):
@@ -42,8 +45,7 @@ def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: Fie
 def _validate_reference(reference: autoscaling.CrossVersionObjectReference, path: str, errors: FieldErrors) -> None:
     validate_object_reference(reference, path, errors)
     version = reference.apiVersion
-    if version.count("/") > 1:
-        errors.invalid(f"{path}.apiVersion", version, f"unexpected GroupVersion string: {version}")
+    errors.invalid_for_each(f"{path}.apiVersion", version, names.group_version(version))
 
 
 def _validate_metric(metric: autoscaling.MetricSpec, path: str, errors: FieldErrors) -> None:

@@ -1,11 +1,14 @@
 """Validation of nodes, namespaces, leases and events."""
 
+import re
+
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
 from control.api.checks.go_format import go_json
 from control.api.validation.objectmeta import validate_finalizer_domain
 from control.api.validation.placement import EFFECTS
 from control.api.validation.resources import validate_amount
+from control.api.versions.events import validate_reporter
 from protos.k8s import coordination_v1_pb2 as coordination
 from protos.k8s import core_v1_pb2 as core
 
@@ -30,6 +33,10 @@ def validate_node(node: core.Node, errors: FieldErrors) -> None:
     for index, address in enumerate(node.status.addresses):
         if addresses.index(addresses[index]) < index:
             errors.duplicate(f"status.addresses[{index}]", go_json(address))
+    for index, feature in enumerate(node.status.declaredFeatures):
+        if not re.fullmatch("[A-Z][a-zA-Z0-9]*(/[a-zA-Z][a-zA-Z0-9]*)*", feature):
+            message = f'invalid feature name "{feature}": must start with an UpperCamelCase segment'
+            errors.invalid(f"status.declaredFeatures[{index}]", feature, message)
     ranges = [*node.spec.podCIDRs]
     if not ranges and node.spec.podCIDR:
         ranges = [node.spec.podCIDR]
@@ -47,6 +54,8 @@ def validate_node_update(new: core.Node, old: core.Node, errors: FieldErrors) ->
         errors.forbidden("spec.podCIDRs", message.format("podCIDR"))
     if old.spec.providerID and new.spec.providerID != old.spec.providerID:
         errors.forbidden("spec.providerID", message.format("providerID"))
+    if new.spec.externalID != old.spec.externalID:
+        errors.forbidden("spec.externalID", "may not be updated")
 
 
 def validate_namespace(namespace: core.Namespace, errors: FieldErrors) -> None:
@@ -76,6 +85,10 @@ def validate_lease(lease: coordination.Lease, errors: FieldErrors) -> None:
 def validate_event(event: core.Event, errors: FieldErrors) -> None:
     """An event must be in the namespace of its object; if that is cluster-scoped, in ``default`` or ``kube-system``."""
     involved = event.involvedObject
+    if event.eventTime.seconds and not event.firstTimestamp.seconds:  # the proxy's events have both, and no reporter
+        validate_reporter(event, "reportingComponent", errors)
+        if involved.namespace:
+            return
     if involved.namespace and involved.namespace != event.metadata.namespace:
         errors.invalid("involvedObject.namespace", involved.namespace, "does not match event.namespace")
     if not involved.namespace and event.metadata.namespace not in ("default", "kube-system"):

@@ -6,13 +6,15 @@ from control.api import meta
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
 from control.api.formats import quantity
+from control.api.validation import volume_sources
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s import storage_v1_pb2 as storage
 
 GROUP_POLICIES = ("ReadWriteOnceWithFSType", "File", "None")
 LIFECYCLES = ("Persistent", "Ephemeral")
 TOKEN_S_MIN, TOKEN_S_MAX = 600, 1 << 32
-NODE_ID_MAX = 192
+NODE_ID_MAX = 256
+UPDATE_PERIOD_S_MIN = 10
 PARAMETERS_MAX, PARAMETERS_BYTES_MAX, MESSAGE_BYTES_MAX = 512, 256 << 10, 1024
 ONE_SOURCE = "must specify exactly one of inlineVolumeSpec and persistentVolumeName"
 
@@ -20,9 +22,21 @@ ONE_SOURCE = "must specify exactly one of inlineVolumeSpec and persistentVolumeN
 def validate_driver(driver: storage.CSIDriver, errors: FieldErrors) -> None:
     """Check the fsGroup policy, the lifecycle modes and the token requests."""
     spec = driver.spec
-    errors.one_of("spec.fsGroupPolicy", spec.fsGroupPolicy, GROUP_POLICIES, required=False)
+    if spec.fsGroupPolicy not in GROUP_POLICIES:
+        errors.not_supported("spec.fsGroupPolicy", spec.fsGroupPolicy, GROUP_POLICIES)
     for mode in spec.volumeLifecycleModes:
-        errors.one_of("spec.volumeLifecycleModes", mode, LIFECYCLES)
+        if mode not in LIFECYCLES:
+            errors.not_supported("spec.volumeLifecycleModes", mode, LIFECYCLES, in_order=True)
+    period_s = spec.nodeAllocatableUpdatePeriodSeconds
+    if spec.HasField("nodeAllocatableUpdatePeriodSeconds") and period_s < UPDATE_PERIOD_S_MIN:
+        errors.invalid(
+            "spec.nodeAllocatableUpdatePeriodSeconds",
+            period_s,
+            f"must be greater than or equal to {UPDATE_PERIOD_S_MIN} seconds",
+        )
+    if spec.HasField("serviceAccountTokenInSecrets") and not spec.tokenRequests:
+        message = "serviceAccountTokenInSecrets is set but no tokenRequests are specified"
+        errors.invalid("spec.serviceAccountTokenInSecrets", spec.serviceAccountTokenInSecrets, message)
     audiences: set[str] = set()
     for index, request in enumerate(spec.tokenRequests):
         path = f"spec.tokenRequests[{index}]"
@@ -46,7 +60,10 @@ def validate_node(node: storage.CSINode, errors: FieldErrors) -> None:
     seen: set[str] = set()
     for index, driver in enumerate(node.spec.drivers):
         path = f"spec.drivers[{index}]"
-        errors.unique_name(f"{path}.name", driver.name, names.dns_subdomain, seen)
+        volume_sources.validate_driver(driver.name, f"{path}.name", errors)
+        if driver.name in seen:
+            errors.duplicate(f"{path}.name", driver.name)
+        seen.add(driver.name)
         if not driver.nodeID:
             errors.required(f"{path}.nodeID")
         elif len(driver.nodeID) > NODE_ID_MAX:
@@ -54,19 +71,19 @@ def validate_node(node: storage.CSINode, errors: FieldErrors) -> None:
         errors.at_least(f"{path}.allocatable.count", driver.allocatable.count, 0)
         keys: set[str] = set()
         for key in driver.topologyKeys:
-            errors.unique_name(f"{path}.topologyKeys", key, names.qualified, keys)
+            errors.unique_name(path, key, names.qualified, keys)
 
 
 def validate_node_update(new: storage.CSINode, old: storage.CSINode, errors: FieldErrors) -> None:
     """Drivers can be added and removed, but only ``allocatable`` can change in an existing entry."""
     before = {driver.name: driver for driver in old.spec.drivers}
-    for index, driver in enumerate(new.spec.drivers):
+    for driver in new.spec.drivers:
         if driver.name in before:
             allowed = meta.copy_of(before[driver.name])
             allowed.ClearField("allocatable")
             if driver.HasField("allocatable"):
                 allowed.allocatable.CopyFrom(driver.allocatable)
-            errors.immutable(f"spec.drivers[{index}]", driver, allowed)
+            errors.immutable("spec.drivers", driver, allowed)
 
 
 def validate_capacity(capacity: storage.CSIStorageCapacity, errors: FieldErrors) -> None:
@@ -75,9 +92,8 @@ def validate_capacity(capacity: storage.CSIStorageCapacity, errors: FieldErrors)
     errors.invalid_for_each(
         "storageClassName", capacity.storageClassName, names.dns_subdomain(capacity.storageClassName)
     )
-    for name in ("capacity", "maximumVolumeSize"):
-        if capacity.HasField(name) and quantity.parse(getattr(capacity, name).string or "0") < 0:
-            errors.invalid(name, getattr(capacity, name).string, "must be greater than or equal to 0")
+    if quantity.parse(capacity.capacity.string or "0") < 0:
+        errors.invalid("capacity", capacity.capacity.string, "must be greater than or equal to 0")
 
 
 def validate_capacity_update(
@@ -91,7 +107,7 @@ def validate_capacity_update(
 def validate_attachment(attachment: storage.VolumeAttachment, errors: FieldErrors) -> None:
     """Check the driver, the volume and the node, and the size of what the driver reports."""
     spec, source = attachment.spec, attachment.spec.source
-    errors.invalid_for_each("spec.attacher", spec.attacher, names.dns_subdomain(spec.attacher))
+    volume_sources.validate_driver(spec.attacher, "spec.attacher", errors)
     if source.HasField("persistentVolumeName") and source.HasField("inlineVolumeSpec"):
         errors.forbidden("spec.source", ONE_SOURCE)
     elif source.HasField("persistentVolumeName"):

@@ -5,31 +5,80 @@ Source: kube-openapi, validation/validate and validation/errors; apiextensions-a
 
 import json
 from collections.abc import Callable, Iterator
-from typing import Any
+from dataclasses import replace
+from typing import Any, NamedTuple
 
-from control.api.checks.field_errors import FieldErrors
-from control.api.checks.string_formats import has_format
+from control.api.checks.field_errors import ROOT, FieldErrors
+from control.api.checks.string_formats import FORMATS, has_format
 from control.api.custom.correlation import ABSENT, LIST_KEYS, LIST_TYPE, is_unchanged, old_items, old_member
+from control.api.errors import Cause
 from control.api.formats import patterns
-from control.api.serialization.pruning import INT_OR_STRING
+from control.api.serialization.pruning import EMBEDDED, INT_OR_STRING
 from control.api.serialization.scalars import JSON, canonical
+from control.api.validation.embedded import validate_embedded
+
+NUMBER_FORMATS = {"integer": ("int32", "int64"), "number": ("float", "double")}
+GO_FORMATS = {"integer": "int64", "number": "float64"}
+FLOAT32_MAX = 3.4028235e38
 
 
-def check(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON = ABSENT) -> None:
-    """Report everything in ``value`` that ``schema`` does not allow, except the parts that are the same in ``old``."""
-    if is_unchanged(value, old, schema) or not _check_type(value, schema, path, errors) or value is None:
-        return
+def check(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON = ABSENT) -> int:
+    """Report everything in ``value`` that ``schema`` does not allow, except the parts that are the same in ``old``.
+
+    Returns Kubernetes' match count, which grows with the number of checks that applied. If all branches of an anyOf
+    or oneOf fail, the errors are those of the branch with the highest count.
+    """
+    if is_unchanged(value, old, schema):
+        return 0
+    format_ = _format_of(schema) if "format" in schema else ""
+    has_type = _check_type(value, schema, format_, path, errors)
+    if "enum" in schema and (value is None or not any(_same(value, allowed) for allowed in schema["enum"])):
+        errors.not_supported(path or ROOT, value, [_text(allowed) for allowed in schema["enum"]], in_order=True)
+    if value is None:
+        return has_type
+    matches = 4 + (1 + has_type if format_ or "type" in schema else 0) + _check_logic(value, schema, path, errors)
     if isinstance(value, str):
         _check_string(value, schema, path, errors)
-    elif isinstance(value, dict):
-        _check_object(value, schema, path, errors, old)
+        return matches + 1 + bool(format_)
+    if isinstance(value, dict):
+        return matches + 1 + _check_object(value, schema, path, errors, old)
+    if isinstance(value, list):
+        return matches + 2 + _check_list(value, schema, path, errors, old)
+    if isinstance(value, bool):
+        return matches
+    _check_range(value, schema.get("type", ""), format_, path, errors)
+    _check_number(value, schema, path, errors)
+    return matches + 2
+
+
+def check_part(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON = ABSENT) -> None:
+    """Like ``check``, for a status or a default. Messages name fields relative to ``path``."""
+    found = FieldErrors()
+    check(value, schema, "", found, old)
+    errors.causes += [
+        replace(cause, field=path if cause.field in ("", ROOT) else f"{path}.{cause.field}") for cause in found.causes
+    ]
+
+
+def check_nulls(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors) -> None:
+    """Report each null that the schema neither allows nor replaces with a default."""
+    if value is None and "default" not in schema:
+        _check_type(value, schema, "", path, errors)
     elif isinstance(value, list):
-        _check_list(value, schema, path, errors, old)
-    elif not isinstance(value, bool):
-        _check_number(value, schema, path, errors)
-    if "enum" in schema and not any(_same(value, allowed) for allowed in schema["enum"]):
-        errors.not_supported(path, value, [_text(allowed) for allowed in schema["enum"]], in_order=True)
-    _check_logic(value, schema, path, errors)
+        for index, item in enumerate(value):
+            check_nulls(item, schema.get("items", {}), f"{path}[{index}]", errors)
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            if isinstance(child := schema.get("properties", {}).get(key, schema.get("additionalProperties")), dict):
+                check_nulls(item, child, _join(path, key), errors)
+
+
+def _format_of(schema: dict[str, Any]) -> str:
+    """The format; empty if Kubernetes does not know it for the schema's type."""
+    type_, format_ = schema.get("type", "string"), str(schema["format"])
+    return (
+        format_ if format_.replace("-", "") in (FORMATS if type_ == "string" else NUMBER_FORMATS.get(type_, ())) else ""
+    )
 
 
 def _same(one: JSON, other: JSON) -> bool:
@@ -48,20 +97,24 @@ def _type_of(value: JSON) -> str:
     return names[type(value)]
 
 
-def _check_type(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors) -> bool:
-    if schema.get(INT_OR_STRING):
-        expected = ["integer", "string"]
-    elif schema.get("type"):
-        expected = [schema["type"]]
-    else:
-        expected = []
-    actual = _type_of(value)
-    is_valid = not expected or actual in expected or (actual == "integer" and "number" in expected)
-    if not is_valid and not (value is None and schema.get("nullable")):
-        message = f'{path} in body must be of type {",".join(expected)}: "{actual}"'
-        errors.invalid_type(path, actual, message)
-        return False
-    return True
+def _check_type(value: JSON, schema: dict[str, Any], format_: str, path: str, errors: FieldErrors) -> bool:
+    expected, actual = "integer,string" if schema.get(INT_OR_STRING) else schema.get("type", ""), _type_of(value)
+    if actual in expected or (actual, expected) == ("integer", "number") or (value is None and schema.get("nullable")):
+        return True
+    if format_ and actual not in ("string", "array", "null"):
+        expected, actual = format_, GO_FORMATS.get(actual, "")
+    if expected:
+        errors.invalid_type(path, actual, f'{path} in body must be of type {expected}: "{actual}"')
+    return not expected
+
+
+def _check_range(value: float, type_: str, format_: str, path: str, errors: FieldErrors) -> None:
+    limit = 2**31 if format_ == "int32" else 2**63
+    if (type_ == "integer" and (value % 1 or not -limit <= value < limit)) or (
+        format_ == "float" and abs(value) > FLOAT32_MAX
+    ):
+        description = f"with format {format_}" if format_ else "(default format)"
+        errors.invalid(ROOT, "", f"Checked value must be of type {type_} {description} in {path}")
 
 
 def _check_string(value: str, schema: dict[str, Any], path: str, errors: FieldErrors) -> None:
@@ -98,7 +151,11 @@ def _check_number(value: float, schema: dict[str, Any], path: str, errors: Field
             relation = words if schema.get(exclusive) else f"{words} or equal to"
             errors.invalid(path, value, f"{path} in body should be {relation} {_text(_plain(limit))}")
     factor = schema.get("multipleOf")
-    if factor and not (value / factor).is_integer():
+    if factor is not None and factor <= 0:
+        errors.invalid(
+            path, _plain(factor), f"factor MultipleOf declared for {path} must be positive: {_plain(factor)}"
+        )
+    elif factor and not (value / factor).is_integer():
         errors.invalid(path, value, f"{path} in body should be a multiple of {_text(_plain(factor))}")
 
 
@@ -106,7 +163,8 @@ def _plain(number: float) -> float:
     return int(number) if number == int(number) else number
 
 
-def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON) -> None:
+def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON) -> int:
+    matches = 0
     if len(value) < schema.get("minProperties", 0):
         message = f"{path} in body should have at least {schema['minProperties']} properties"
         errors.invalid(path, len(value), message)
@@ -116,31 +174,36 @@ def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, err
     for key, item in value.items():
         child = properties.get(key, others)
         if isinstance(child, dict):
-            check(item, child, _join(path, key), errors, old_member(old, key))
+            matches += check(item, child, _join(path, key), errors, old_member(old, key))
         elif child is False:
             errors.invalid(path, key, f"{path}.{key} in body is a forbidden property")
     for key in schema.get("required", ()):
         if key not in value:
             errors.required(_join(path, key))
+    if schema.get(EMBEDDED):
+        validate_embedded(value, path, errors)
+    return matches
 
 
 def _join(path: str, key: str) -> str:
     return f"{path}.{key}" if path else key
 
 
-def _check_list(value: list[JSON], schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON) -> None:
+def _check_list(value: list[JSON], schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON) -> int:
+    matches = 0
     if len(value) < schema.get("minItems", 0):
         errors.invalid(path, len(value), f"{path} in body should have at least {schema['minItems']} items")
     if len(value) > schema.get("maxItems", len(value)):
         errors.too_many(path, len(value), schema["maxItems"])
     for index, (item, previous) in enumerate(zip(value, old_items(value, old, schema), strict=True)):
-        check(item, schema.get("items", {}), f"{path}[{index}]", errors, previous)
+        matches += check(item, schema.get("items", {}), f"{path}[{index}]", errors, previous)
     seen = set()
     for index, key in _keys(value, schema):
         text = canonical(key)
         if text in seen:
             errors.duplicate(f"{path}[{index}]", key)
         seen.add(text)
+    return matches
 
 
 def _keys(value: list[JSON], schema: dict[str, Any]) -> Iterator[tuple[int, JSON]]:
@@ -153,27 +216,40 @@ def _keys(value: list[JSON], schema: dict[str, Any]) -> Iterator[tuple[int, JSON
             yield index, {key: item[key] for key in keys if key in item}
 
 
-def _check_logic(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors) -> None:
-    """Check allOf, anyOf, oneOf and not."""
-    for subschema in schema.get("allOf", ()):
-        check(value, subschema, path, errors)
-    for name, message in (("anyOf", "at least one schema (anyOf)"), ("oneOf", "one and only one schema (oneOf). ")):
-        if name not in schema:
+def _check_logic(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors) -> int:
+    """Check anyOf, oneOf, allOf and not. Returns the match count."""
+    matches = 0
+    for keyword in ("anyOf", "oneOf", "allOf"):
+        if keyword not in schema:
             continue
-        results = [_collect_errors(value, subschema, path) for subschema in schema[name]]
-        valid_count = sum(not result.causes for result in results)
-        if valid_count == 1 or (valid_count and name == "anyOf"):
-            continue
-        if name == "oneOf":
-            message += f"Found {valid_count} valid alternatives" if valid_count else "Found none valid"
-        errors.invalid(path, "", f'"{path}" must validate {message}')
-        if not valid_count:
-            errors.causes += min(results, key=lambda result: len(result.causes)).causes
-    if "not" in schema and not _collect_errors(value, schema["not"], path).causes:
-        errors.invalid(path, "", f'"{path}" must not validate the schema (not)')
+        branches = [_check_branch(value, subschema, path) for subschema in schema[keyword]]
+        valid = [branch for branch in branches if not branch.causes]
+        if requirement := _unmet_requirement(keyword, len(valid), len(branches)):
+            errors.invalid(ROOT, "", f'"{path}" must validate {requirement}')
+        if keyword != "allOf":
+            branches = valid[:1] or [max(branches, key=lambda branch: branch.matches)]
+        for branch in branches:
+            errors.causes += branch.causes
+            matches += branch.matches
+    if "not" in schema and not _check_branch(value, schema["not"], path).causes:
+        errors.invalid(ROOT, "", f'"{path}" must not validate the schema (not)')
+    return matches
 
 
-def _collect_errors(value: JSON, schema: dict[str, Any], path: str) -> FieldErrors:
+def _unmet_requirement(keyword: str, valid: int, total: int) -> str:
+    if keyword == "anyOf":
+        return "" if valid else "at least one schema (anyOf)"
+    if keyword == "allOf":
+        return "" if valid == total else f"all the schemas (allOf){'' if valid else '. None validated'}"
+    found = f"{valid} valid alternatives" if valid else "none valid"
+    return "" if valid == 1 else f"one and only one schema (oneOf). Found {found}"
+
+
+class _Branch(NamedTuple):
+    matches: int
+    causes: list[Cause]
+
+
+def _check_branch(value: JSON, schema: dict[str, Any], path: str) -> _Branch:
     errors = FieldErrors()
-    check(value, schema, path, errors)
-    return errors
+    return _Branch(check(value, schema, path, errors), errors.causes)

@@ -1,19 +1,21 @@
 """Validation of CustomResourceDefinitions. ``schemas`` checks the schemas in them."""
 
+import re
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.custom.conversion import REVIEW_VERSIONS
+from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.custom.definitions import has_rules
 from control.api.meta import condition_is, equal
 from control.api.serialization.encode import encode
 from control.api.validation.schemas import check_schema
+from control.api.validation.webhooks import validate_client, validate_review_versions
 from protos.k8s import apiextensions_v1_pb2 as pb
 
 COLUMN_TYPES = ("boolean", "date", "integer", "number", "string")
 COLUMN_FORMATS = ("byte", "date", "date-time", "double", "float", "int32", "int64", "password")
+WARNING_BYTES_MAX, SELECTABLE_MAX = 256, 8
 SELECTABLE = ("string", "boolean", "integer")
 NOT_SELECTABLE = (
     "must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed."
@@ -33,17 +35,20 @@ STORED_VERSION_MISSING = (
 def validate_definition(definition: pb.CustomResourceDefinition, errors: FieldErrors) -> None:
     """Check the names, scope, versions and conversion."""
     spec = definition.spec
-    if definition.metadata.name != f"{spec.names.plural}.{spec.group}":
+    if definition.metadata.name not in ("", f"{spec.names.plural}.{spec.group}"):
         errors.invalid("metadata.name", definition.metadata.name, 'must be spec.names.plural+"."+spec.group')
     if not spec.group:
         errors.required("spec.group")
-    else:
-        errors.invalid_for_each("spec.group", spec.group, names.dns_subdomain(spec.group))
-        if "." not in spec.group:
-            errors.invalid("spec.group", spec.group, "should be a domain with at least one dot")
+    elif problems := names.dns_subdomain(spec.group):
+        errors.invalid("spec.group", spec.group, ",".join(problems))
+    elif "." not in spec.group:
+        errors.invalid("spec.group", spec.group, "should be a domain with at least one dot")
     is_protected = f".{spec.group}".endswith(PROTECTED)
     if is_protected and APPROVED not in definition.metadata.annotations:
         errors.required(f"metadata.annotations[{APPROVED}]", NOT_APPROVED)
+    elif is_protected and not re.match(r"unapproved|\w+://[^/]", approval := definition.metadata.annotations[APPROVED]):
+        message = NOT_APPROVED.replace(", see", ' with either a URL or a reason starting with "unapproved", see')
+        errors.invalid(f"metadata.annotations[{APPROVED}]", approval, message)
     errors.one_of("spec.scope", spec.scope, ("Cluster", "Namespaced"))
     _validate_names(spec.names, errors)
     _validate_versions(definition, errors)
@@ -59,20 +64,19 @@ def _validate_conversion(conversion: pb.CustomResourceConversion, errors: FieldE
     path, versions = "spec.conversion", conversion.webhook.conversionReviewVersions
     errors.one_of(f"{path}.strategy", conversion.strategy, ("None", "Webhook"))
     if conversion.strategy != "Webhook":
-        if conversion.HasField("webhook"):
-            errors.forbidden(f"{path}.webhook", "should not be set when strategy is not set to Webhook")
+        has_client = conversion.webhook.HasField("clientConfig")
+        for name, is_set in (("webhookClientConfig", has_client), ("conversionReviewVersions", bool(versions))):
+            if is_set:
+                errors.forbidden(f"{path}.{name}", "should not be set when strategy is not set to Webhook")
         return
     if conversion.webhook.HasField("clientConfig"):
-        from control.api.validation.webhooks import validate_client
-
         validate_client(conversion.webhook.clientConfig, f"{path}.webhookClientConfig", errors)
     else:
         errors.required(f"{path}.webhookClientConfig", "required when strategy is set to Webhook")
     if not versions:
         errors.required(f"{path}.conversionReviewVersions")
-    elif not set(versions) & set(REVIEW_VERSIONS):
-        message = f"must include at least one of {', '.join(REVIEW_VERSIONS)}"
-        errors.invalid(f"{path}.conversionReviewVersions", list(versions), message)
+    else:
+        validate_review_versions(versions, f"{path}.conversionReviewVersions", errors)
 
 
 def _validate_names(crd_names: pb.CustomResourceDefinitionNames, errors: FieldErrors) -> None:
@@ -81,15 +85,14 @@ def _validate_names(crd_names: pb.CustomResourceDefinitionNames, errors: FieldEr
         if not value:
             errors.required(path)
         elif name in ("kind", "listKind"):
-            mixed = "may have mixed case, but should otherwise match: "
-            errors.invalid_for_each(path, value, [mixed + problem for problem in names.dns_1035(value.lower())])
+            errors.invalid_for_each(path, value, names.kind(value))
         else:
-            errors.invalid_for_each(path, value, names.dns_1035(value))
+            errors.invalid_for_each(path, value, names.joined(names.dns_1035(value)))
     if crd_names.kind and crd_names.kind == crd_names.listKind:
         errors.invalid("spec.names.listKind", crd_names.listKind, "kind and listKind may not be the same")
     for name in ("shortNames", "categories"):
         for index, value in enumerate(getattr(crd_names, name)):
-            errors.invalid_for_each(f"spec.names.{name}[{index}]", value, names.dns_1035(value))
+            errors.invalid_for_each(f"spec.names.{name}[{index}]", value, names.joined(names.dns_1035(value)))
 
 
 def _validate_versions(definition: pb.CustomResourceDefinition, errors: FieldErrors) -> None:
@@ -102,6 +105,10 @@ def _validate_versions(definition: pb.CustomResourceDefinition, errors: FieldErr
     for index, version in enumerate(versions):
         _validate_version(version, f"{path}[{index}]", errors)
     _validate_parts(versions, errors)
+    if not definition.status.storedVersions and not any(version.storage for version in versions):
+        errors.invalid("status.storedVersions", NULL, "must have at least one stored version")
+    if version_names and version_names[0]:
+        errors.invalid_for_each("spec.version", version_names[0], names.joined(names.dns_1035(version_names[0])))
     for index, name in enumerate(definition.status.storedVersions):
         if name not in version_names:
             errors.invalid(f"status.storedVersions[{index}]", name, STORED_VERSION_MISSING.format(name))
@@ -112,6 +119,15 @@ def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, er
     if version.HasField("deprecationWarning") and not version.deprecated:
         message = "can only be set for deprecated versions"
         errors.invalid(f"{path}.deprecationWarning", version.deprecationWarning, message)
+    elif version.HasField("deprecationWarning"):
+        text = version.deprecationWarning
+        for is_violated, message in (
+            (len(text.encode()) > WARNING_BYTES_MAX, f"must be <= {WARNING_BYTES_MAX} characters long"),
+            (not text, "must not be an empty string"),
+            (not text.isprintable(), "must only contain printable UTF-8 characters"),
+        ):
+            if is_violated:
+                errors.invalid(f"{path}.deprecationWarning", text, message)
     if not version.schema.HasField("openAPIV3Schema"):
         errors.required(f"{path}.schema.openAPIV3Schema")
 
@@ -129,7 +145,7 @@ def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, err
     if not version.schema.HasField("openAPIV3Schema"):
         return
     schema, path, known = encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", len(errors.causes)
-    check_schema(schema, path, errors)
+    check_schema(schema, path, errors, version.subresources.HasField("status"))
     if len(errors.causes) == known and has_rules(schema):
         from control.api.custom.cel_rules import validate_rules
 
@@ -147,16 +163,24 @@ def _validate_columns(version: pb.CustomResourceDefinitionVersion, path: str, er
 
 
 def _validate_selectable(version: pb.CustomResourceDefinitionVersion, path: str, errors: FieldErrors) -> None:
+    paths = [field.jsonPath for field in version.selectableFields]
+    if len(paths) > SELECTABLE_MAX:
+        errors.too_many(path, len(paths), SELECTABLE_MAX)
+        return
     for index, field in enumerate(version.selectableFields):
         at = f"{path}[{index}].jsonPath"
-        if not _validate_path(field.jsonPath, at, errors):
+        if field.jsonPath in paths[:index]:
+            errors.duplicate(at, field.jsonPath)
+        if not field.jsonPath.startswith("."):
+            errors.name(at, field.jsonPath, lambda text: [f"is an invalid path: expected [ or . but got: {text}"])
             continue
         if field.jsonPath.startswith(".metadata."):
             errors.invalid(at, field.jsonPath, "must not point to fields in metadata")
             continue
         schema = encode(version.schema.openAPIV3Schema)
         for name in field.jsonPath.split(".")[1:]:
-            schema = schema.get("properties", {}).get(name, {})
+            others = schema.get("additionalProperties")
+            schema = schema.get("properties", {}).get(name, others if isinstance(others, dict) else {})
         if not schema:
             errors.invalid(at, field.jsonPath, "is an invalid path: does not refer to a valid field")
         elif schema.get("type") not in SELECTABLE:
@@ -186,7 +210,12 @@ def _validate_scale(scale: pb.CustomResourceSubresourceScale, path: str, errors:
         value = getattr(scale, name)
         if _validate_path(value, f"{path}.{name}", errors) and not value.startswith(f"{part}."):
             errors.invalid(f"{path}.{name}", value, f"should be a json path under {part}")
-    if scale.labelSelectorPath and not scale.labelSelectorPath.startswith((".spec.", ".status.")):
+    selector = scale.labelSelectorPath
+    if (
+        selector
+        and _validate_path(selector, f"{path}.labelSelectorPath", errors)
+        and not selector.startswith((".spec.", ".status."))
+    ):
         message = "should be a json path under either .spec or .status"
         errors.invalid(f"{path}.labelSelectorPath", scale.labelSelectorPath, message)
 

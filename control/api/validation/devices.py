@@ -3,18 +3,34 @@
 Source: the API reference of resource.k8s.io/v1.
 """
 
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Sequence
+from itertools import permutations
 from typing import Any
 
 from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
+from control.api.checks.field_errors import NULL, FieldErrors
+from control.api.validation.objectmeta import validate_annotations, validate_labels
 from control.api.validation.placement import validate_node_selector
+from control.api.validation.resources import is_extended
+from control.api.validation.volume_sources import validate_driver
 from protos.k8s import resource_v1_pb2 as resource
 
 LIST_MAX, ALTERNATIVES_MAX, DEVICES_MAX, RESERVED_MAX = 32, 8, 128, 256
 ATTRIBUTES_MAX = 32
 POOL_MAX = 253
-ONE_NODE_SELECTION = "exactly one of nodeName, nodeSelector, allNodes and perDeviceNodeSelection is required"
+IDENTIFIER_MAX, VALUE_MAX, CONDITIONS_MAX = 32, 64, 4
+IDENTIFIER = "[A-Za-z_][A-Za-z0-9_]*"
+NOT_IDENTIFIER = names.regex_error(
+    "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric "
+    "characters or '_'",
+    IDENTIFIER,
+    "my_name",
+    "MY_NAME",
+    "MyName",
+)
+NODE_SELECTIONS = ("nodeName", "nodeSelector", "allNodes")
+NOT_REQUEST = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'"
 
 
 def validate_class(class_: resource.DeviceClass, errors: FieldErrors) -> None:
@@ -22,8 +38,8 @@ def validate_class(class_: resource.DeviceClass, errors: FieldErrors) -> None:
     _validate_selectors(class_.spec.selectors, "spec.selectors", errors)
     _validate_configs(class_.spec.config, "spec.config", errors)
     name = class_.spec.extendedResourceName
-    if name:
-        errors.invalid_for_each("spec.extendedResourceName", name, names.qualified(name))
+    if class_.spec.HasField("extendedResourceName") and not is_extended(name):
+        errors.invalid("spec.extendedResourceName", name, "must be a valid extended resource name")
 
 
 def validate_claim(claim: resource.ResourceClaim, errors: FieldErrors) -> None:
@@ -37,13 +53,15 @@ def validate_claim(claim: resource.ResourceClaim, errors: FieldErrors) -> None:
     for index, result in enumerate(status.allocation.devices.results):
         path = f"status.allocation.devices.results[{index}]"
         if result.request.partition("/")[0] not in requests:
-            errors.invalid(f"{path}.request", result.request, "must be the name of a request in the claim")
-        _validate_driver(result.driver, f"{path}.driver", errors)
+            errors.invalid(f"{path}.request", result.request, NOT_REQUEST)
+        validate_driver(result.driver, f"{path}.driver", errors)
         errors.invalid_for_each(f"{path}.device", result.device, names.dns_label(result.device))
 
 
 def validate_template(template: resource.ResourceClaimTemplate, errors: FieldErrors) -> None:
     """Check the device requests of the template."""
+    validate_labels(template.spec.metadata.labels, "spec.metadata.labels", errors)
+    validate_annotations(template.spec.metadata.annotations, "spec.metadata.annotations", errors)
     _validate_device_claim(template.spec.spec.devices, "spec.spec.devices", errors)
 
 
@@ -75,8 +93,14 @@ def _validate_device_claim(claim: resource.DeviceClaim, path: str, errors: Field
     _check_max_items(claim.constraints, LIST_MAX, f"{path}.constraints", errors)
     for index, constraint in enumerate(claim.constraints):
         _validate_request_names(constraint.requests, claim, f"{path}.constraints[{index}].requests", errors)
-        if constraint.HasField("matchAttribute") == constraint.HasField("distinctAttribute"):
-            message = "exactly one of matchAttribute and distinctAttribute is required"
+        field = "matchAttribute" if constraint.HasField("matchAttribute") else "distinctAttribute"
+        if constraint.HasField(field):
+            at, attribute = f"{path}.constraints[{index}].{field}", getattr(constraint, field)
+            _validate_attribute_name(attribute, at, errors)
+            if "/" not in attribute:
+                errors.invalid(at, attribute, "a fully qualified name must be a domain and a name separated by a slash")
+        else:
+            message = 'exactly one of "matchAttribute" or "distinctAttribute" is required, but multiple fields are set'
             errors.required(f"{path}.constraints[{index}]", message)
     _validate_configs(claim.config, f"{path}.config", errors)
     for index, config in enumerate(claim.config):
@@ -100,6 +124,10 @@ def _validate_request(
         errors.invalid(f"{path}.count", request.count, "must be greater than zero")
     for index, toleration in enumerate(request.tolerations):
         at = f"{path}.tolerations[{index}]"
+        if toleration.key:
+            errors.name(f"{at}.key", toleration.key, names.qualified)
+        if toleration.operator == "Equal":
+            errors.invalid_for_each(f"{at}.value", toleration.value, names.label_value(toleration.value))
         errors.one_of(f"{at}.operator", toleration.operator, ("Equal", "Exists"))
         errors.one_of(f"{at}.effect", toleration.effect, ("None", "NoSchedule", "NoExecute"), required=False)
         if toleration.operator == "Exists" and toleration.value:
@@ -111,6 +139,9 @@ def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str,
     for index, selector in enumerate(selectors):
         from control.api.cel.declarations import validate_selector
 
+        if not selector.HasField("cel"):
+            errors.required(f"{path}[{index}].cel")
+            continue
         validate_selector(selector.cel.expression, f"{path}[{index}].cel.expression", errors)
 
 
@@ -122,28 +153,33 @@ def _validate_configs(configs: Sequence[Any], path: str, errors: FieldErrors) ->
             errors.required(at)
             continue
         opaque = config.deviceConfiguration.opaque
-        _validate_driver(opaque.driver, f"{at}.driver", errors)
+        validate_driver(opaque.driver, f"{at}.driver", errors)
         if not opaque.parameters.raw:
             errors.required(f"{at}.parameters")
+        elif not opaque.parameters.raw.lstrip().startswith(b"{"):
+            errors.invalid(f"{at}.parameters", "<value omitted>", "must be a valid JSON object")
 
 
 def _validate_request_names(
-    requests: Iterable[str], claim: resource.DeviceClaim, path: str, errors: FieldErrors
+    requests: Sequence[str], claim: resource.DeviceClaim, path: str, errors: FieldErrors
 ) -> None:
     """Each name must be that of a request, or ``request/alternative``."""
     known = {request.name for request in claim.requests}
     known |= {
         f"{request.name}/{subrequest.name}" for request in claim.requests for subrequest in request.firstAvailable
     }
+    errors.unique(path, requests)
     for index, name in enumerate(requests):
+        for part in name.split("/"):
+            errors.invalid_for_each(f"{path}[{index}]", part, names.dns_label(part))
         if name not in known:
-            errors.invalid(f"{path}[{index}]", name, "must be the name of a request in the claim")
+            errors.invalid(f"{path}[{index}]", name, NOT_REQUEST)
 
 
 def validate_slice(resource_slice: resource.ResourceSlice, errors: FieldErrors) -> None:
     """Check the driver, the pool, the node selection, and each device."""
     spec = resource_slice.spec
-    _validate_driver(spec.driver, "spec.driver", errors)
+    validate_driver(spec.driver, "spec.driver", errors)
     if not spec.pool.name:
         errors.required("spec.pool.name")
     elif len(spec.pool.name) > POOL_MAX:
@@ -151,20 +187,77 @@ def validate_slice(resource_slice: resource.ResourceSlice, errors: FieldErrors) 
     else:
         for part in spec.pool.name.split("/"):
             errors.invalid_for_each("spec.pool.name", spec.pool.name, names.dns_subdomain(part))
-    errors.at_least("spec.pool.generation", spec.pool.generation, 0)
-    errors.at_least("spec.pool.resourceSliceCount", spec.pool.resourceSliceCount, 1)
-    selections = (spec.nodeName, spec.HasField("nodeSelector"), spec.allNodes, spec.perDeviceNodeSelection)
-    if sum(map(bool, selections)) != 1:
-        errors.invalid("spec", None, ONE_NODE_SELECTION)
-    if spec.nodeName:
-        errors.invalid_for_each("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
-    if spec.HasField("nodeSelector"):
-        validate_node_selector(spec.nodeSelector, "spec.nodeSelector", errors)
+    if spec.pool.generation < 0:
+        errors.invalid("spec.pool.generation", spec.pool.generation, "must be greater than or equal to zero")
+    if spec.pool.resourceSliceCount <= 0:
+        errors.invalid("spec.pool.resourceSliceCount", spec.pool.resourceSliceCount, "must be greater than zero")
+    _validate_nodes(spec, (*NODE_SELECTIONS, "perDeviceNodeSelection"), "spec", errors)
+    if spec.HasField("nodeSelector") and len(terms := spec.nodeSelector.nodeSelectorTerms) != 1:
+        errors.invalid("spec.nodeSelector.nodeSelectorTerms", terms, "must have exactly one node selector term")
+    if spec.sharedCounters and spec.devices:
+        errors.invalid("spec", "", "only one of `sharedCounters` or `devices` is allowed")
+    _validate_counters(spec.sharedCounters, "name", "spec.sharedCounters", errors)
     _check_max_items(spec.devices, DEVICES_MAX, "spec.devices", errors)
     seen: set[str] = set()
     for index, device in enumerate(spec.devices):
         errors.unique_name(f"spec.devices[{index}].name", device.name, names.dns_label, seen)
         _validate_device(device, f"spec.devices[{index}]", errors)
+        if spec.perDeviceNodeSelection:
+            _validate_nodes(device, NODE_SELECTIONS, f"spec.devices[{index}]", errors)
+        elif any(map(device.HasField, NODE_SELECTIONS)):
+            condition = "if `perDeviceNodeSelection` is set to true in the ResourceSlice spec"
+            errors.invalid(
+                f"spec.devices[{index}]", NULL, f"`nodeName`, `nodeSelector` and `allNodes` can only be set {condition}"
+            )
+
+
+def _validate_nodes(owner: Any, fields: Sequence[str], path: str, errors: FieldErrors) -> None:
+    """A slice or device selects its nodes with exactly one of the ``fields``."""
+    chosen = []
+    for name in filter(owner.HasField, fields):
+        if getattr(owner, name):
+            chosen.append(f"`{name}`")
+        else:
+            expected = "a non-empty string" if name == "nodeName" else "true"
+            errors.invalid(f"{path}.{name}", getattr(owner, name), f"must be either unset or set to {expected}")
+    rule = f"exactly one of `{'`, `'.join(fields)}` is required"
+    if not chosen:
+        errors.required(path, rule)
+    elif len(chosen) > 1:
+        errors.invalid(path, f"{{{', '.join(chosen)}}}", f"{rule}, but multiple fields are set")
+    if owner.nodeName:
+        errors.name(f"{path}.nodeName", owner.nodeName, names.dns_subdomain)
+    if owner.HasField("nodeSelector"):
+        validate_node_selector(owner.nodeSelector, f"{path}.nodeSelector", errors)
+
+
+def _validate_counters(sets: Sequence[Any], key: str, path: str, errors: FieldErrors) -> None:
+    errors.unique(path, (getattr(item, key) for item in sets))
+    for index, item in enumerate(sets):
+        errors.name(f"{path}[{index}].{key}", getattr(item, key), names.dns_label)
+        for name in sorted(item.counters) or [""]:
+            errors.name(f"{path}[{index}].counters", name, names.dns_label)
+
+
+def _validate_attribute_name(name: str, path: str, errors: FieldErrors) -> None:
+    domain, slash, identifier = name.rpartition("/")
+    if slash:
+        validate_driver(domain, path, errors)
+    if len(identifier) > IDENTIFIER_MAX:
+        errors.too_long(path, IDENTIFIER_MAX)
+    if not re.fullmatch(IDENTIFIER, identifier):
+        errors.invalid(path, identifier, NOT_IDENTIFIER)
+
+
+def _validate_binding_conditions(device: resource.Device, path: str, errors: FieldErrors) -> None:
+    for field, other in permutations(("bindingConditions", "bindingFailureConditions")):
+        conditions, at = getattr(device, field), f"{path}.{field}"
+        _check_max_items(conditions, CONDITIONS_MAX, at, errors)
+        errors.unique(at, conditions)
+        for index, condition in enumerate(conditions):
+            errors.invalid_for_each(f"{at}[{index}]", condition, names.qualified(condition))
+        if not conditions and getattr(device, other):
+            errors.invalid(at, NULL, f"{field} are required to use {other}")
 
 
 def _validate_device(device: resource.Device, path: str, errors: FieldErrors) -> None:
@@ -172,7 +265,21 @@ def _validate_device(device: resource.Device, path: str, errors: FieldErrors) ->
         errors.invalid(path, None, f"may have at most {ATTRIBUTES_MAX} attributes and capacities together")
     for name, attribute in device.attributes.items():
         if len(attribute.ListFields()) != 1:
-            errors.required(f"{path}.attributes[{name}]", "exactly one value must be specified")
+            errors.invalid(
+                f"{path}.attributes[{name}]",
+                attribute if attribute.ListFields() else "",
+                "exactly one value must be specified",
+            )
+        _validate_attribute_name(name, f"{path}.attributes", errors)
+        for field, value in attribute.ListFields():
+            if isinstance(value, str) and len(value.encode()) > VALUE_MAX:
+                errors.too_long(f"{path}.attributes[{name}].{field.name}", VALUE_MAX)
+    for name, capacity in device.capacity.items():
+        _validate_attribute_name(name, f"{path}.capacity", errors)
+        if capacity.HasField("requestPolicy") and not device.allowMultipleAllocations:
+            errors.forbidden(f"{path}.capacity[{name}].requestPolicy", "allowMultipleAllocations must be true")
+    _validate_counters(device.consumesCounters, "counterSet", f"{path}.consumesCounters", errors)
+    _validate_binding_conditions(device, path, errors)
     for index, taint in enumerate(device.taints):
         at = f"{path}.taints[{index}]"
         errors.invalid_for_each(f"{at}.key", taint.key, names.qualified(taint.key))
@@ -184,13 +291,6 @@ def validate_slice_update(new: resource.ResourceSlice, old: resource.ResourceSli
     errors.immutable("spec.driver", new.spec.driver, old.spec.driver)
     errors.immutable("spec.pool.name", new.spec.pool.name, old.spec.pool.name)
     errors.immutable("spec.nodeName", new.spec.nodeName, old.spec.nodeName)
-
-
-def _validate_driver(name: str, path: str, errors: FieldErrors) -> None:
-    if not name:
-        errors.required(path)
-    else:
-        errors.invalid_for_each(path, name, names.dns_subdomain(name))
 
 
 def _check_max_items(items: Sequence[object], max_items: int, path: str, errors: FieldErrors) -> None:

@@ -1,5 +1,7 @@
 """Validation of flow schemas and priority levels. Source: Kubernetes' page "API Priority and Fairness"."""
 
+import math
+import re
 from collections.abc import Sequence
 
 from control.api.checks import names
@@ -9,6 +11,15 @@ from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 EXEMPT = "exempt"
 PRECEDENCE_MAX = 10000
 QUEUES_MAX = 10_000_000
+HASH_BITS_MAX = 60
+VERBS = frozenset({"get", "list", "create", "update", "delete", "deletecollection", "patch", "watch", "proxy"})
+URL = re.compile(r"\*|(/[^/* ]+)*(/\*?|/[^/* ]+)")
+EMPTY_LIST_ERRORS = {
+    "verbs": "verbs must contain at least one value",
+    "nonResourceURLs": "nonResourceURLs must contain at least one value",
+    "apiGroups": "resource rules must supply at least one api group",
+    "resources": "resource rules must supply at least one resource",
+}
 SUBJECTS = {"User": "user", "Group": "group", "ServiceAccount": "serviceAccount"}
 
 
@@ -39,36 +50,63 @@ def _validate_rule(rule: flowcontrol.PolicyRulesWithSubjects, path: str, errors:
         errors.required(path, "at least one of resourceRules and nonResourceRules has to be non-empty")
     for index, resources in enumerate(rule.resourceRules):
         at = f"{path}.resourceRules[{index}]"
-        for name in ("verbs", "apiGroups", "resources"):
+        _validate_verbs(resources.verbs, f"{at}.verbs", errors)
+        for number, namespace in enumerate(() if "*" in resources.namespaces else resources.namespaces):
+            for problem in names.dns_label(namespace):
+                errors.invalid(
+                    f"{at}.namespaces[{number}]",
+                    namespace,
+                    f"each member of this list must be '*' or a DNS-1123 label; {problem}",
+                )
+        for name in ("apiGroups", "resources"):
             _validate_list(getattr(resources, name), f"{at}.{name}", errors)
         if resources.namespaces:
             _validate_list(resources.namespaces, f"{at}.namespaces", errors)
         elif not resources.clusterScope:
-            errors.required(f"{at}.namespaces", "resource rules that are not cluster scoped must supply a namespace")
+            errors.required(
+                f"{at}.namespaces", "resource rules that are not cluster scoped must supply at least one namespace"
+            )
     for index, urls in enumerate(rule.nonResourceRules):
         at = f"{path}.nonResourceRules[{index}]"
-        _validate_list(urls.verbs, f"{at}.verbs", errors)
+        _validate_verbs(urls.verbs, f"{at}.verbs", errors)
         _validate_list(urls.nonResourceURLs, f"{at}.nonResourceURLs", errors)
         for number, url in enumerate(urls.nonResourceURLs):
-            if url != "*" and not url.startswith("/"):
-                errors.invalid(f"{at}.nonResourceURLs[{number}]", url, "must start with '/'")
+            if not URL.fullmatch(url):
+                errors.invalid(
+                    f"{at}.nonResourceURLs[{number}]",
+                    url,
+                    "must start with slash, and have no white-space, double slash or inner wildcard",
+                )
 
 
 def _validate_subject(subject: flowcontrol.Subject, path: str, errors: FieldErrors) -> None:
-    errors.one_of(f"{path}.kind", subject.kind, tuple(SUBJECTS))
+    if subject.kind not in SUBJECTS:
+        errors.not_supported(f"{path}.kind", subject.kind, SUBJECTS)
+        return
     for kind, name in SUBJECTS.items():
         if subject.HasField(name) and kind != subject.kind:
             errors.forbidden(f"{path}.{name}", f"{name} is forbidden when subject kind is not {kind!r}")
+        elif kind == subject.kind and not subject.HasField(name):
+            errors.required(f"{path}.{name}", f"{name} is required when subject kind is {kind!r}")
         elif kind == subject.kind and not getattr(subject, name).name:
             errors.required(f"{path}.{name}.name")
-    if subject.kind == "ServiceAccount" and not subject.serviceAccount.namespace:
-        errors.required(f"{path}.serviceAccount.namespace")
+    if subject.kind == "ServiceAccount" and subject.HasField("serviceAccount"):
+        account, at = subject.serviceAccount, f"{path}.serviceAccount"
+        errors.name(f"{at}.namespace", account.namespace, names.dns_label, "must specify namespace for service account")
+        if account.name not in ("", "*"):
+            errors.name(f"{at}.name", account.name, names.dns_subdomain)
+
+
+def _validate_verbs(verbs: Sequence[str], path: str, errors: FieldErrors) -> None:
+    _validate_list(verbs, path, errors)
+    if "*" not in verbs and not VERBS.issuperset(verbs):
+        errors.not_supported(path, [*verbs], VERBS)
 
 
 def _validate_list(values: Sequence[str], path: str, errors: FieldErrors) -> None:
     """At least one value is required. ``*`` matches everything, so it must be the only value."""
     if not values:
-        errors.required(path, "must contain at least one value")
+        errors.required(path, EMPTY_LIST_ERRORS[path.rpartition(".")[2]])
     elif "*" in values and len(values) > 1:
         errors.invalid(path, [*values], "if '*' is present, must not specify other values")
 
@@ -76,8 +114,9 @@ def _validate_list(values: Sequence[str], path: str, errors: FieldErrors) -> Non
 def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, errors: FieldErrors) -> None:
     """Check the share of the server's capacity, and what happens to requests beyond it."""
     spec, is_exempt = level.spec, level.metadata.name == EXEMPT
-    errors.one_of("spec.type", spec.type, ("Exempt", "Limited"))
-    if spec.type in ("Exempt", "Limited") and (spec.type == "Exempt") != is_exempt:
+    if spec.type not in ("Exempt", "Limited"):
+        errors.not_supported("spec.type", spec.type, ("Exempt", "Limited"))
+    if (spec.type == "Exempt") != is_exempt:
         errors.invalid("spec.type", spec.type, f"must be 'Exempt' if and only if `name` is {EXEMPT!r}")
     for type_, name, other in (("Exempt", "exempt", "limited"), ("Limited", "limited", "exempt")):
         if spec.type == type_ and spec.HasField(other):
@@ -95,7 +134,8 @@ def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, error
 
 
 def _validate_response(response: flowcontrol.LimitResponse, path: str, errors: FieldErrors) -> None:
-    errors.one_of(f"{path}.type", response.type, ("Queue", "Reject"))
+    if response.type not in ("Queue", "Reject"):
+        errors.not_supported(f"{path}.type", response.type, ("Queue", "Reject"))
     if response.type == "Reject" and response.HasField("queuing"):
         errors.forbidden(f"{path}.queuing", "must be nil if limited.limitResponse.type is not Queue")
     if response.type != "Queue":
@@ -108,3 +148,8 @@ def _validate_response(response: flowcontrol.LimitResponse, path: str, errors: F
     if queuing.handSize > queuing.queues:
         message = f"should not be greater than queues ({queuing.queues})"
         errors.invalid(f"{path}.queuing.handSize", queuing.handSize, message)
+    elif queuing.handSize > 0 and math.log2(queuing.queues) * queuing.handSize > HASH_BITS_MAX:
+        bits = f"required entropy bits of deckSize {queuing.queues} and handSize {queuing.handSize}"
+        errors.invalid(
+            f"{path}.queuing.handSize", queuing.handSize, f"{bits} should not be greater than {HASH_BITS_MAX}"
+        )

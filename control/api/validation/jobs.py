@@ -6,7 +6,7 @@ from control.api.checks import names
 from control.api.checks.field_errors import NULL, FieldErrors, go_quote
 from control.api.checks.go_format import go_json
 from control.api.formats import cron, indexes, selectors
-from control.api.meta import copy_of, equal
+from control.api.meta import condition_is, copy_of, equal
 from control.api.validation.objectmeta import validate_domain_path, validate_selector
 from control.api.validation.pod import validate_template
 from protos.k8s import batch_v1_pb2 as batch
@@ -32,8 +32,8 @@ MODES = ("NonIndexed", "Indexed")
 CONCURRENCY = ("Allow", "Forbid", "Replace")
 
 IMMUTABLE_FIELDS = ("completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy")
-SCHEDULING = ("nodeSelector", "affinity", "tolerations", "schedulingGates")
-"""Fields of the pods' spec that may change before a suspended job starts, besides the resources of containers."""
+SCHEDULING = ("nodeSelector", "tolerations", "schedulingGates")
+"""Fields of the pods' spec that may change before a suspended job starts, besides node affinity and resources."""
 
 
 def validate_job(job: batch.Job, errors: FieldErrors) -> None:
@@ -246,15 +246,21 @@ def validate_job_update(new: batch.Job, old: batch.Job, errors: FieldErrors) -> 
         errors.invalid("spec.completions", new.spec.completions, "can only be modified in tandem with spec.parallelism")
     errors.immutable_field("selector", new.spec, old.spec)
     before, after = copy_of(old.spec.template), copy_of(new.spec.template)
-    if old.spec.suspend and not old.status.HasField("startTime"):
+    is_stopped = not old.status.HasField("startTime") or condition_is(old.status.conditions, "Suspended")
+    is_mutable = old.spec.suspend and is_stopped and not old.status.active
+    if is_mutable:
         for template in (before, after):
             template.ClearField("metadata")
+            template.spec.affinity.nodeAffinity.CopyFrom(core.NodeAffinity())
+            template.spec.affinity.nodeAffinity.SetInParent()
             for name in SCHEDULING:
                 template.spec.ClearField(name)
             for container in (*template.spec.initContainers, *template.spec.containers):
                 container.ClearField("resources")
     if not equal(before, after):
-        errors.invalid("spec.template", go_json(new.spec.template), "field is immutable")
+        errors.invalid(
+            "spec.template.spec" if is_mutable else "spec.template", go_json(new.spec.template), "field is immutable"
+        )
     for name in IMMUTABLE_FIELDS:
         errors.immutable_field(name, new.spec, old.spec)
 

@@ -27,10 +27,18 @@ def validate_meta(meta: ObjectMeta, kind: Kind, errors: FieldErrors) -> None:
     elif not meta.generateName:
         errors.required("metadata.name", "name or generateName is required")
     _validate_namespace(meta, kind, errors)
-    validate_labels(meta.labels, "metadata.labels", errors)
-    validate_annotations(meta.annotations, "metadata.annotations", errors)
-    _validate_owners(meta, errors)
-    _validate_finalizers(meta.finalizers, kind, errors)
+    validate_common_meta(meta, "metadata", errors)
+    for index, finalizer in enumerate(() if kind.custom else meta.finalizers):  # old operators use bare names
+        validate_finalizer_domain(finalizer, f"metadata.finalizers[{index}]", errors)
+
+
+def validate_common_meta(meta: ObjectMeta, path: str, errors: FieldErrors) -> None:
+    """Check the metadata whose rules do not depend on the kind."""
+    errors.at_least(f"{path}.generation", meta.generation, 0)
+    validate_labels(meta.labels, f"{path}.labels", errors)
+    validate_annotations(meta.annotations, f"{path}.annotations", errors)
+    _validate_owners(meta, f"{path}.ownerReferences", errors)
+    _validate_finalizers(meta.finalizers, f"{path}.finalizers", errors)
 
 
 def _validate_namespace(meta: ObjectMeta, kind: Kind, errors: FieldErrors) -> None:
@@ -58,8 +66,8 @@ def validate_annotations(annotations: Mapping[str, str], path: str, errors: Fiel
         errors.too_long(path, ANNOTATIONS_BYTES_MAX)
 
 
-def _validate_owners(meta: ObjectMeta, errors: FieldErrors) -> None:
-    path, controller = "metadata.ownerReferences", ""
+def _validate_owners(meta: ObjectMeta, path: str, errors: FieldErrors) -> None:
+    controller = ""
     for owner in meta.ownerReferences:
         if not owner.apiVersion:
             errors.invalid(f"{path}.apiVersion", "", "version must not be empty")
@@ -76,15 +84,12 @@ def _validate_owners(meta: ObjectMeta, errors: FieldErrors) -> None:
             controller = f"{owner.kind}/{owner.name}"
 
 
-def _validate_finalizers(finalizers: Sequence[str], kind: Kind, errors: FieldErrors) -> None:
-    path = "metadata.finalizers"
+def _validate_finalizers(finalizers: Sequence[str], path: str, errors: FieldErrors) -> None:
     for finalizer in finalizers:
         errors.invalid_for_each(path, finalizer, names.qualified(finalizer))
     if {"orphan", "foregroundDeletion"} <= set(finalizers):
         message = "finalizer orphan and foregroundDeletion cannot be both set"
         errors.invalid(path, list(finalizers), message)
-    for index, finalizer in enumerate(() if kind.custom else finalizers):  # old operators use bare names
-        validate_finalizer_domain(finalizer, f"{path}[{index}]", errors)
 
 
 def validate_finalizer_domain(finalizer: str, path: str, errors: FieldErrors) -> None:

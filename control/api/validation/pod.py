@@ -20,6 +20,7 @@ from control.api.validation.containers import (
     validate_network,
 )
 from control.api.validation.objectmeta import validate_annotations, validate_labels
+from control.api.validation.operating_system import validate_for_system
 from control.api.validation.placement import validate_affinity, validate_spread, validate_tolerations
 from control.api.validation.references import validate_env_volumes
 from control.api.validation.resources import validate_requirements
@@ -83,6 +84,8 @@ def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, pa
         name = key.removeprefix(APPARMOR)
         if name != key and name not in {container.name for _, container in all_containers(spec, "")}:
             errors.invalid(f"{path}[{key}]", name, "container not found")
+        if name != key and not re.fullmatch("|runtime/default|unconfined|localhost/.*", profile := annotations[key]):
+            errors.invalid(f"{path}[{key}]", profile, f'invalid AppArmor profile name: "{profile}"')
 
 
 def validate_pod_spec(spec: core.PodSpec, path: str, errors: FieldErrors, pod: core.Pod | None = None) -> None:
@@ -255,6 +258,8 @@ def _validate_names(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
         errors.required(f"{path}.os.name")
     elif spec.HasField("os") and spec.os.name not in SYSTEMS:
         errors.not_supported(f"{path}.os", spec.os.name, SYSTEMS)
+    elif spec.HasField("os"):
+        validate_for_system(spec, path, errors)
 
 
 def _validate_name(spec: core.PodSpec, field: str, path: str, errors: FieldErrors) -> None:

@@ -74,7 +74,7 @@ def _validate_directives(new: core.PodSpec, old: core.PodSpec, errors: FieldErro
     path = f"spec.affinity.nodeAffinity.{REQUIRED}.nodeSelectorTerms"
     if before and len(terms) != len(before):
         message = "no additions/deletions to non-empty NodeSelectorTerms list are allowed"
-        errors.invalid(path, None, message)
+        errors.invalid(path, None if terms else NULL, message)
     elif before:
         for index, (one, other) in enumerate(zip(terms, before, strict=True)):
             if not _only_adds(one, other):

@@ -6,12 +6,13 @@ from control.api.cel.values import RESERVED
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
 from control.api.validation.objectmeta import validate_selector
-from control.api.validation.webhooks import validate_conditions, validate_rules
+from control.api.validation.webhooks import OPERATIONS, validate_conditions, validate_rules
 from protos.k8s import admissionregistration_v1_pb2 as admission
 
-REASONS = ("Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized")
+REASONS = ("Forbidden", "Invalid", "RequestEntityTooLarge")
 ACTIONS = ("Audit", "Deny", "Warn")
-PATCHES = ("ApplyConfiguration", "JSONPatch")
+MUTATING_OPERATIONS = {*OPERATIONS} - {"DELETE"}
+PATCHES = {"ApplyConfiguration": "applyConfiguration", "JSONPatch": "jsonPatch"}
 
 
 def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, errors: FieldErrors) -> None:
@@ -19,13 +20,17 @@ def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, erro
     spec = policy.spec
     scope = _validate_policy(spec, policy_scope(spec), errors)
     if not spec.validations and not spec.auditAnnotations:
-        errors.required("spec.validations", "validations or auditAnnotations must be specified")
+        for name in ("validations", "auditAnnotations"):
+            errors.required(f"spec.{name}", "validations or auditAnnotations must contain at least one item")
     for index, rule in enumerate(spec.validations):
         path = f"spec.validations[{index}]"
         validate_expression(rule.Expression, "condition", scope, f"{path}.expression", errors)
         if rule.messageExpression:
             validate_expression(rule.messageExpression, "message", scope, f"{path}.messageExpression", errors)
-        errors.one_of(f"{path}.reason", rule.reason, REASONS, required=False)
+        if "\n" in rule.message.strip():
+            errors.invalid(f"{path}.message", rule.message, "must not contain line breaks")
+        if rule.HasField("reason") and rule.reason not in REASONS:
+            errors.not_supported(f"{path}.reason", rule.reason, REASONS)
     keys: set[str] = set()
     for index, annotation in enumerate(spec.auditAnnotations):
         path = f"spec.auditAnnotations[{index}]"
@@ -39,12 +44,22 @@ def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, errors: 
     scope = _validate_policy(spec, policy_scope(spec) | MUTATION, errors)
     errors.one_of("spec.reinvocationPolicy", spec.reinvocationPolicy, ("Never", "IfNeeded"))
     if not spec.mutations:
-        errors.required("spec.mutations")
+        errors.required("spec.mutations", "mutations must contain at least one item")
+    operations = {name for rule in spec.matchConstraints.resourceRules for name in rule.ruleWithOperations.operations}
+    for operation in sorted(operations - MUTATING_OPERATIONS):
+        errors.not_supported("spec.matchConstraints.resourceRules.operations", operation, MUTATING_OPERATIONS)
     for index, mutation in enumerate(spec.mutations):
         path = f"spec.mutations[{index}]"
-        errors.one_of(f"{path}.patchType", mutation.patchType, PATCHES)
-        member = "jsonPatch" if mutation.patchType == "JSONPatch" else "applyConfiguration"
-        validate_expression(getattr(mutation, member).expression, member, scope, f"{path}.{member}.expression", errors)
+        errors.one_of(f"{path}.patchType", mutation.patchType, [*PATCHES])
+        for type_, member in PATCHES.items() if mutation.patchType in PATCHES else ():
+            at, condition = f"{path}.{member}", f"be specified when patchType is {mutation.patchType}"
+            if type_ != mutation.patchType:
+                if mutation.HasField(member):
+                    errors.invalid(at, f"{{{member}}}", f"must not {condition}")
+            elif mutation.HasField(member):
+                validate_expression(getattr(mutation, member).expression, member, scope, f"{at}.expression", errors)
+            else:
+                errors.required(at, f"must {condition}")
 
 
 def _validate_policy(
@@ -53,28 +68,40 @@ def _validate_policy(
     errors: FieldErrors,
 ) -> Scope:
     """Returns ``scope`` with the variables of the policy."""
-    if not spec.matchConstraints.resourceRules:
+    if not spec.HasField("matchConstraints"):
+        errors.required("spec.matchConstraints")
+    elif not spec.matchConstraints.resourceRules:
         errors.required("spec.matchConstraints.resourceRules")
     _validate_match(spec.matchConstraints, "spec.matchConstraints", errors)
-    errors.one_of("spec.failurePolicy", spec.failurePolicy, ("Fail", "Ignore"))
-    if spec.HasField("paramKind") and not (spec.paramKind.kind and spec.paramKind.apiVersion):
-        errors.required("spec.paramKind", "kind and apiVersion are required")
-    seen: set[str] = set()
+    errors.enum("spec", spec, "failurePolicy")
+    if spec.HasField("paramKind"):
+        errors.name("spec.paramKind.apiVersion", spec.paramKind.apiVersion, _api_version_errors)
+        errors.name("spec.paramKind.kind", spec.paramKind.kind, names.kind)
     for index, variable in enumerate(spec.variables):
-        path = f"spec.variables[{index}]"
-        if not (variable.Name.isidentifier() and variable.Name.isascii()) or variable.Name in RESERVED:
-            errors.invalid(f"{path}.name", variable.Name, "name is not a valid CEL identifier")
-        if variable.Name in seen:
-            errors.duplicate(f"{path}.name", variable.Name)
-        seen.add(variable.Name)
+        path = f"spec.variables[{index}].name"
+        if not variable.Name.strip():
+            errors.required(path, "name is not specified")
+        elif not (variable.Name.isidentifier() and variable.Name.isascii()) or variable.Name in RESERVED:
+            errors.invalid(path, variable.Name, "must be a valid CEL identifier")
     scope = with_variables(scope, spec.variables, errors)
     validate_conditions(spec.matchConditions, "spec.matchConditions", errors, scope)
     return scope
 
 
+def _api_version_errors(text: str) -> list[str]:
+    group, _, version = text.rpartition("/")
+    return names.joined(names.dns_subdomain(group) if group else []) + names.joined(names.dns_1035(version))
+
+
 def _validate_match(match: admission.MatchResources, path: str, errors: FieldErrors) -> None:
     for name in ("resourceRules", "excludeResourceRules"):
+        for index, rule in enumerate(getattr(match, name)):
+            at = f"{path}.{name}[{index}].resourceNames"
+            errors.unique(at, rule.resourceNames)
+            for number, resource in enumerate(rule.resourceNames):
+                errors.invalid_for_each(f"{at}[{number}]", resource, names.path_segment(resource))
         validate_rules([rule.ruleWithOperations for rule in getattr(match, name)], f"{path}.{name}", errors)
+    errors.enum(path, match, "matchPolicy")
     for name in ("namespaceSelector", "objectSelector"):
         validate_selector(getattr(match, name), f"{path}.{name}", errors)
 
@@ -89,9 +116,19 @@ def validate_binding(
     else:
         errors.required("spec.policyName")
     if spec.HasField("paramRef"):
-        if bool(spec.paramRef.name) == spec.paramRef.HasField("selector"):
+        errors.invalid_for_each("spec.paramRef.name", spec.paramRef.name, names.path_segment(spec.paramRef.name))
+        validate_selector(spec.paramRef.selector, "spec.paramRef.selector", errors)
+        if spec.paramRef.name and spec.paramRef.HasField("selector"):
+            for name in ("name", "selector"):
+                errors.forbidden(f"spec.paramRef.{name}", "name and selector are mutually exclusive")
+        elif not spec.paramRef.name and not spec.paramRef.HasField("selector"):
             errors.required("spec.paramRef", "one of name or selector must be specified")
-        errors.one_of("spec.paramRef.parameterNotFoundAction", spec.paramRef.parameterNotFoundAction, ("Allow", "Deny"))
+        errors.one_of(
+            "spec.paramRef.parameterNotFoundAction",
+            spec.paramRef.parameterNotFoundAction,
+            ("Deny", "Allow"),
+            in_order=True,
+        )
     if spec.HasField("matchResources"):
         _validate_match(spec.matchResources, "spec.matchResources", errors)
 
@@ -101,7 +138,7 @@ def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBind
     validate_binding(binding, errors)
     actions = binding.spec.validationActions
     if not actions:
-        errors.required("spec.validationActions")
+        errors.required("spec.validationActions", "at least one validation action is required")
     for index, action in enumerate(actions):
         errors.one_of(f"spec.validationActions[{index}]", action, ACTIONS)
         if action in actions[:index]:

@@ -1,7 +1,7 @@
 """Validation of roles and role bindings. Source: the RBAC API reference."""
 
 from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
+from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.checks.go_format import go_json
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s import rbac_v1_pb2 as rbac
@@ -31,7 +31,10 @@ def _validate_aggregation(rule: rbac.AggregationRule, path: str, errors: FieldEr
     if not rule.clusterRoleSelectors:
         errors.required(path, "at least one clusterRoleSelector required if aggregationRule is non-nil")
     for index, selector in enumerate(rule.clusterRoleSelectors):
+        known = len(errors.causes)
         validate_selector(selector, f"{path}[{index}]", errors)
+        if len(errors.causes) > known:
+            errors.invalid(f"{path}[{index}]", NULL, "invalid label selector.")
 
 
 def _validate_urls(rule: rbac.PolicyRule, namespaced: bool, path: str, errors: FieldErrors) -> None:

@@ -118,7 +118,10 @@ def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence
         return
     subscript = SUBSCRIPT.fullmatch(ref.fieldPath)
     field = subscript[1] if subscript else ref.fieldPath
-    if field not in CONVERTIBLE or (subscript and field not in ("metadata.annotations", "metadata.labels")):
+    if ref.apiVersion not in ("", "v1"):
+        message = f"error converting fieldPath: unsupported pod version: {ref.apiVersion}"
+        errors.invalid(f"{path}.fieldPath", ref.fieldPath, message)
+    elif field not in CONVERTIBLE or (subscript and field not in ("metadata.annotations", "metadata.labels")):
         message = "field label does not support subscript" if subscript else "field label not supported"
         errors.invalid(f"{path}.fieldPath", ref.fieldPath, f"error converting fieldPath: {message}: {ref.fieldPath}")
     elif subscript:

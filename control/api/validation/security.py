@@ -8,11 +8,12 @@ import re
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
 from control.api.checks.go_format import go_json
+from control.api.serialization.fields import enum_of
 from protos.k8s import core_v1_pb2 as core
 
 ID_MAX = 2**31 - 1
 """The largest user or group ID that the kernel and all tools support."""
-PROFILES = ("Localhost", "RuntimeDefault", "Unconfined")
+PROFILES = enum_of(core.SeccompProfile, "type")
 PROFILE_PATH_MAX = 4095
 SYSCTL = re.compile(r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?")
 SYSCTL_MAX = 253
@@ -30,8 +31,7 @@ def validate_pod_security(spec: core.PodSpec, path: str, errors: FieldErrors) ->
         message = "ShareProcessNamespace and HostPID cannot both be enabled"
         errors.invalid(f"{at}.shareProcessNamespace", True, message)
     _validate_sysctls(spec, f"{at}.sysctls", errors)
-    if security.HasField("fsGroupChangePolicy") and security.fsGroupChangePolicy not in ("Always", "OnRootMismatch"):
-        errors.not_supported(f"{at}.fsGroupChangePolicy", security.fsGroupChangePolicy, ("Always", "OnRootMismatch"))
+    errors.enum(at, security, "fsGroupChangePolicy")
     _validate_profiles(security, at, errors)
     for name, known in (
         ("supplementalGroupsPolicy", ("Merge", "Strict")),

@@ -135,7 +135,7 @@ def _validate_topologies(storage_class: StorageClass, errors: FieldErrors) -> No
             if requirement.key in labels:
                 errors.duplicate(f"{at}.key", requirement.key)
             labels[requirement.key] = {*requirement.values}
-        if labels in seen:
+        if not labels or labels in seen:
             errors.duplicate(path, "")
         seen.append(labels)
 

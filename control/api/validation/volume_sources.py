@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-HOST_PATHS = ("", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket")
+HOST_PATHS = enum_of(core.HostPathVolumeSource, "type")
 REQUIRED_FIELDS = {
     "awsElasticBlockStore": ("volumeID",),
     "azureFile": ("secretName", "shareName"),
@@ -44,7 +45,7 @@ NAMES_IN_ERRORS = {"cephfs": "cephFS", "downwardAPI": "downwarAPI"}
 DRIVER_MAX = 63
 ISCSI_NAMES = {"iqn": r"iqn\.\d{4}-\d{2}\.([a-zA-Z0-9-.]+)(:[^,;*&$|\s]+)", "eui": "eui.[a-zA-Z0-9]{16}"}
 ISCSI_NAMES["naa"] = "naa.[a-zA-Z0-9]{32}"
-CACHING, DISK_KINDS = ("None", "ReadOnly", "ReadWrite"), ("Dedicated", "Managed", "Shared")
+
 
 Check = Callable[[Any, str, FieldErrors], None]
 
@@ -163,9 +164,8 @@ def _check_azure_disk(source: core.AzureDiskVolumeSource, path: str, errors: Fie
     for field in ("diskName", "diskURI"):
         if not getattr(source, field):
             errors.required(f"{path}.{field}")
-    for field, known in (("cachingMode", CACHING), ("kind", DISK_KINDS)):
-        if source.HasField(field) and getattr(source, field) not in known:
-            errors.not_supported(f"{path}.{field}", getattr(source, field), known)
+    for field in ("cachingMode", "kind"):
+        errors.enum(path, source, field)
     is_managed = source.kind == "Managed"
     if not source.diskURI.startswith("/subscriptions/" if is_managed else "https://"):
         group = "/subscriptions/{sub-id}/resourcegroups/{group-name}/providers/microsoft.compute/disks/{disk-id}"
@@ -185,6 +185,7 @@ def validate_driver(name: str, path: str, errors: FieldErrors) -> None:
     """Check the name of a CSI driver."""
     if not name:
         errors.required(path)
+        return
     if len(name) > DRIVER_MAX:
         errors.too_long(path, DRIVER_MAX)
     errors.invalid_for_each(path, name, names.dns_subdomain(name.lower()))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from control.api.validation.claims import validate_claim_template
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.references import IN_VOLUMES, validate_field_ref, validate_resource_ref
@@ -50,7 +51,7 @@ ORDER = [
 ]
 MODE_MAX = 0o777
 TOKEN_S_MIN, TOKEN_S_MAX = 600, 2**32
-PULL_POLICIES = ("Always", "IfNotPresent", "Never")
+PULL_POLICIES = enum_of(core.Container, "imagePullPolicy")
 
 
 def validate_volumes(

@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s.admissionregistration_v1_pb2 import (
     MatchCondition,
@@ -18,7 +19,7 @@ from protos.k8s.admissionregistration_v1_pb2 import (
 if TYPE_CHECKING:
     from control.api.cel.checker import Scope
 
-OPERATIONS = ("*", "CONNECT", "CREATE", "DELETE", "UPDATE")
+OPERATIONS = enum_of(RuleWithOperations, "operations")
 SCOPES = ("*", "Cluster", "Namespaced")
 REVIEWS = ("v1", "v1beta1")
 TIMEOUT_S_MAX = 30
@@ -41,8 +42,8 @@ def _validate_webhooks(hooks: Iterable[Any], errors: FieldErrors) -> None:
         path = f"webhooks[{index}]"
         _validate_name(hook.name, f"{path}.name", errors)
         validate_rules(hook.rules, f"{path}.rules", errors)
-        errors.one_of(f"{path}.failurePolicy", hook.failurePolicy, ("Fail", "Ignore"))
-        errors.one_of(f"{path}.matchPolicy", hook.matchPolicy, ("Equivalent", "Exact"))
+        errors.enum(path, hook, "failurePolicy")
+        errors.enum(path, hook, "matchPolicy")
         if not hook.HasField("sideEffects"):
             errors.required(f"{path}.sideEffects", "must specify one of None, NoneOnDryRun")
         elif hook.sideEffects not in ("None", "NoneOnDryRun"):
@@ -53,10 +54,10 @@ def _validate_webhooks(hooks: Iterable[Any], errors: FieldErrors) -> None:
         for name in ("namespaceSelector", "objectSelector"):
             validate_selector(getattr(hook, name), f"{path}.{name}", errors)
         if isinstance(hook, MutatingWebhook):
-            errors.one_of(f"{path}.reinvocationPolicy", hook.reinvocationPolicy, ("IfNeeded", "Never"))
+            errors.enum(path, hook, "reinvocationPolicy")
         validate_client(hook.clientConfig, f"{path}.clientConfig", errors)
         validate_conditions(hook.matchConditions, f"{path}.matchConditions", errors)
-        _validate_reviews(hook.admissionReviewVersions, f"{path}.admissionReviewVersions", errors)
+        validate_review_versions(hook.admissionReviewVersions, f"{path}.admissionReviewVersions", errors)
         if hook.name and hook.name in seen:
             errors.duplicate(f"{path}.name", hook.name)
         seen.add(hook.name)
@@ -71,7 +72,8 @@ def _validate_name(name: str, path: str, errors: FieldErrors) -> None:
         errors.invalid(path, name, "should be a domain with at least three segments separated by dots")
 
 
-def _validate_reviews(versions: Sequence[str], path: str, errors: FieldErrors) -> None:
+def validate_review_versions(versions: Sequence[str], path: str, errors: FieldErrors) -> None:
+    """Check the versions of the reviews that a webhook accepts."""
     if not versions:
         errors.required(path, f"must specify one of {', '.join(REVIEWS)}")
         return

@@ -18,7 +18,6 @@ from protos.k8s.meta_v1_pb2 import LabelSelector
 
 TEMPLATE = "spec.template"
 RETENTIONS = ("Retain", "Delete")
-EVICTION_POLICIES = ("AlwaysAllow", "IfHealthyBudget")
 
 
 def validate_pod_template_object(obj: core.PodTemplate, errors: FieldErrors) -> None:
@@ -157,7 +156,7 @@ def with_claims(stateful: apps.StatefulSet) -> apps.StatefulSet:
     others = [volume for volume in stateful.spec.template.spec.volumes if volume.name not in claimed]
     pod = result.spec.template.spec
     del pod.volumes[:]
-    for name in claimed:
+    for name in dict.fromkeys(claimed):
         pod.volumes.add(name=name).volumeSource.persistentVolumeClaim.claimName = name
     pod.volumes.extend(others)
     pod.ClearField("hostname")
@@ -244,9 +243,7 @@ def validate_budget(budget: policy.PodDisruptionBudget, errors: FieldErrors) -> 
         _validate_int_or_percent(getattr(spec, name), f"spec.{name}", errors)
         _validate_max_percent(getattr(spec, name), f"spec.{name}", errors)
     validate_selector(spec.selector, "spec.selector", errors)
-    eviction_policy = spec.unhealthyPodEvictionPolicy
-    if spec.HasField("unhealthyPodEvictionPolicy") and eviction_policy not in EVICTION_POLICIES:
-        errors.not_supported("spec.unhealthyPodEvictionPolicy", eviction_policy, EVICTION_POLICIES)
+    errors.enum("spec", spec, "unhealthyPodEvictionPolicy")
 
 
 # -- updates -----------------------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from control.api.checks import names as syntax
 from control.api.checks.field_errors import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import events_v1_pb2 as events
@@ -25,7 +26,7 @@ NAMES = {
 """The core group's name for each field that it names differently."""
 SAME = ("metadata", "eventTime", "series", "reportingInstance", "action", "reason", "related", "type")
 FIELDS = {**NAMES, **{name: name for name in SAME}}
-NOTE_BYTES_MAX = 1024
+BYTES_MAX = {"reportingInstance": 128, "action": 128, "reason": 128, "message": 1024}
 
 
 def to_stored(event: events.Event) -> core.Event:
@@ -52,19 +53,42 @@ def validate(event: events.Event, errors: FieldErrors) -> None:
     """Check what this version requires of a new event: who reports it, and what was done."""
     if not event.eventTime.seconds:
         errors.required("eventTime")
-    for name in ("reportingController", "reportingInstance", "action", "reason"):
-        if not getattr(event, name):
-            errors.required(name)
-    errors.one_of("type", event.type, ("Normal", "Warning"))
-    if len(event.note.encode()) > NOTE_BYTES_MAX:
-        errors.invalid("note", None, f"can have at most {NOTE_BYTES_MAX} bytes")
-    for name in NAMES:
+    else:
+        validate_reporter(to_stored(event), "reportingController", errors)
+    _validate_series(event, errors)
+    if event.type not in ("Normal", "Warning"):
+        errors.invalid("type", "", f"has invalid value: {event.type}")
+    for name, core_name in NAMES.items():
         if name.startswith("deprecated") and getattr(event, name) not in (0, type(getattr(event, name))()):
-            errors.invalid(name, None, "needs to be unset")
+            errors.invalid(core_name, "", "needs to be unset")
+
+
+def validate_reporter(event: core.Event, controller_field: str, errors: FieldErrors) -> None:
+    """Check the fields that an event with an ``eventTime`` must have, in either group."""
+    if not event.reportingComponent:
+        errors.required(controller_field)
+    errors.invalid_for_each(controller_field, event.reportingComponent, syntax.qualified(event.reportingComponent))
+    for name, limit in BYTES_MAX.items():
+        if name != "message" and not getattr(event, name):
+            errors.required(name)
+        elif len(getattr(event, name).encode()) > limit:
+            errors.invalid(name, "", f"can have at most {limit} characters")
+
+
+def _validate_series(event: events.Event, errors: FieldErrors) -> None:
+    if event.HasField("series"):
+        if event.series.count < 2:
+            errors.invalid("series.count", "", "should be at least 2")
+        if not event.series.lastObservedTime.seconds:
+            errors.required("series.lastObservedTime")
 
 
 def validate_update(new: events.Event, old: events.Event, errors: FieldErrors) -> None:
     """Only the series and the metadata can change."""
-    for name in FIELDS:
+    if new.series != old.series or not old.HasField("series"):
+        _validate_series(new, errors)
+    for name, core_name in FIELDS.items():
         if name not in ("metadata", "series"):
-            errors.immutable(name, getattr(new, name), getattr(old, name))
+            errors.immutable(
+                name if name == "reportingController" else core_name, getattr(new, name), getattr(old, name)
+            )

@@ -7,6 +7,7 @@ apiserver, registry/rest/{create,update}.go and each kind's strategy.
 
 import uuid
 from collections.abc import Callable, Iterable, Mapping
+from operator import attrgetter
 from typing import Any
 
 from control.api.defaults import set_defaults
@@ -39,6 +40,12 @@ STATUS_METADATA = ("annotations", "labels", "finalizers", "ownerReferences")
 PRESERVED_METADATA = {"Deployment": "labels", "Pod": "ownerReferences"}
 """Exceptions: metadata that status updates of these kinds do not change."""
 
+ONLY_CONDITIONAL_UPDATES = (
+    *("APIService", "CSIDriver", "CSINode", "CSIStorageCapacity", "CustomResourceDefinition", "Lease"),
+    *("PodDisruptionBudget", "RuntimeClass", "VolumeAttachment"),
+)
+
+DEPLOYMENT_REVISION = "deployment.kubernetes.io/revision"
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
 
 JOB_PREFIX = "batch.kubernetes.io/"
@@ -51,6 +58,7 @@ WITHOUT_GENERATION = frozenset(
         "CSINode",
         "CertificateSigningRequest",
         "HorizontalPodAutoscaler",
+        "IPAddress",
         "Lease",
         "LimitRange",
         "Namespace",
@@ -61,14 +69,19 @@ WITHOUT_GENERATION = frozenset(
         "ResourceClaimTemplate",
         "ResourceQuota",
         "Service",
+        "ServiceCIDR",
         "VolumeAttachment",
     ]
 )
-"""Kinds whose ``metadata.generation`` does not count the changes of their spec."""
-WITH_GENERATION = frozenset(
-    ["EndpointSlice", "MutatingWebhookConfiguration", "PodTemplate", "PriorityClass", "ValidatingWebhookConfiguration"]
-)
-"""Kinds without a spec that have a generation."""
+"""Kinds whose ``metadata.generation`` starts at 0. Only that of a CSIDriver counts the changes of its spec."""
+WITH_GENERATION = {
+    "EndpointSlice": ("addressType", "endpoints", "ports", "metadata.labels"),
+    "MutatingWebhookConfiguration": ("Webhooks",),
+    "PodTemplate": ("template",),
+    "PriorityClass": (),
+    "ValidatingWebhookConfiguration": ("Webhooks",),
+}
+"""Kinds without a spec that have a generation, and the fields whose changes it counts."""
 
 TYPE_SPECIFIC_FIELDS = {
     "externalTrafficPolicy": ("NodePort", "LoadBalancer"),
@@ -99,6 +112,7 @@ def prepare_create(kind: Kind, obj: Any, now: Time) -> None:
     meta: ObjectMeta = obj.metadata
     clear_system_fields(meta)
     meta.ClearField("resourceVersion")
+    _drop_duplicate_owners(meta)
     meta.uid = str(uuid.uuid4())
     meta.creationTimestamp.CopyFrom(now)
     if kind.custom:
@@ -134,6 +148,7 @@ def prepare(kind: Kind, new: Any, old: Any, subresource: str, now: Time) -> None
 def prepare_update(kind: Kind, new: Any, old: Any) -> None:
     """Restore what an update of the main resource may not change; increment the generation if the spec has changed."""
     _keep_identity(new.metadata, old.metadata)
+    _drop_duplicate_owners(new.metadata)
     if kind.custom:
         return custom_strategy.prepare_update(kind, new, old)
     if "status" in kind.subresources:
@@ -141,8 +156,33 @@ def prepare_update(kind: Kind, new: Any, old: Any) -> None:
         if old.HasField("status"):
             new.status.CopyFrom(old.status)
     load(kind.on_update)(new, old)
-    if _has(new, "spec") and _has_generation(kind, new) and not equal(new.spec, old.spec):
+    if _is_new_generation(kind, new, old):
         new.metadata.generation = old.metadata.generation + 1
+
+
+def _is_new_generation(kind: Kind, new: Any, old: Any) -> bool:
+    if kind.native in WITH_GENERATION:
+        return any(get(new) != get(old) for get in map(attrgetter, WITH_GENERATION[kind.native]))
+    if kind.native == "Deployment" and _inherited_annotations(new) != _inherited_annotations(old):
+        return True
+    return (_has_generation(kind, new) or kind.native == "CSIDriver") and not equal(new.spec, old.spec)
+
+
+def _inherited_annotations(deployment: apps.Deployment) -> dict[str, str]:
+    """The annotations that the controller copies to a ReplicaSet. It sets the revision itself."""
+    return {key: value for key, value in deployment.metadata.annotations.items() if key != DEPLOYMENT_REVISION}
+
+
+def requires_version(kind: Kind) -> bool:
+    """Whether a PUT must name the resourceVersion that it replaces."""
+    return bool(kind.custom) or kind.group == "admissionregistration.k8s.io" or kind.native in ONLY_CONDITIONAL_UPDATES
+
+
+def _drop_duplicate_owners(meta: ObjectMeta) -> None:
+    if len(meta.ownerReferences) > 1:
+        unique = {owner.SerializeToString(): copy_of(owner) for owner in meta.ownerReferences}
+        del meta.ownerReferences[:]
+        meta.ownerReferences.extend(unique.values())
 
 
 def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
@@ -238,11 +278,22 @@ def _has(obj: ApiObject, field: str) -> bool:
 def create_pod(pod: core.Pod) -> None:
     """Complete a new pod."""
     pod.status.phase, pod.status.qosClass = "Pending", qos_class(pod)
+    if pod.spec.schedulingGates:
+        message, created = "Scheduling is blocked due to non-empty scheduling gates", pod.metadata.creationTimestamp
+        pod.status.conditions.add(
+            type="PodScheduled", status="False", reason="SchedulingGated", message=message, lastTransitionTime=created
+        )
     labels = pod.metadata.labels
     for constraint in pod.spec.topologySpreadConstraints:  # matchLabelKeys become part of the selector
         for key in constraint.matchLabelKeys:
             if key in labels and constraint.HasField("labelSelector"):
                 constraint.labelSelector.matchExpressions.add(key=key, operator="In", values=[labels[key]])
+
+
+def trim_secret_references(account: core.ServiceAccount, old: core.ServiceAccount | None = None) -> None:
+    """Keep only the names of a service account's secrets, which are always in its own namespace."""
+    for secret in account.secrets:
+        secret.CopyFrom(core.ObjectReference(name=secret.name or None))
 
 
 def create_namespace(namespace: core.Namespace) -> None:

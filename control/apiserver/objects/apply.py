@@ -7,6 +7,7 @@ import json
 from functools import reduce
 
 from control.api import errors
+from control.api.checks.field_errors import FieldErrors
 from control.api.codec import DecodeError, from_json, to_json
 from control.api.fieldmanager import fieldsets, managedfields, structure
 from control.api.fieldmanager.comparison import compare
@@ -16,9 +17,10 @@ from control.api.fieldmanager.structure import Type
 from control.api.kind import Kind
 from control.api.meta import ApiObject
 from control.api.serialization.scalars import JSON, canonical
+from control.api.validation.custom import check_nulls
 from control.api.validation.objectmeta import ANNOTATIONS_BYTES_MAX
 from control.apiserver.objects.ownership import Write, writable
-from control.apiserver.objects.patching import decode_error, undeclared_fields_error
+from control.apiserver.objects.patching import decode_error, name_error, undeclared_fields_error
 
 BEFORE_FIRST_APPLY = "before-first-apply"
 """The manager of the existing fields when an object without entries is applied."""
@@ -46,7 +48,7 @@ def check_config(kind: Kind, name: str, config: JSON) -> None:
     metadata = config.get("metadata") or {}
     if not isinstance(metadata, dict) or metadata.get("name", name) != name:
         config_name = metadata.get("name") if isinstance(metadata, dict) else metadata
-        raise errors.BadRequest(f"the name of the object ({config_name}) does not match the name on the URL ({name})")
+        raise name_error(config_name, name)
     if metadata.get("managedFields"):
         raise errors.BadRequest("metadata.managedFields must be nil")
 
@@ -62,8 +64,8 @@ def apply(
     type_, manager = structure.of_kind(kind), Manager(name, APPLY, kind.api_version, subresource)
     before = _plain(live) if live is not None else {}
     try:
-        desired = _normalize(kind, config)
-        fields = writable(kind, subresource, structure.owned_by(type_, desired))
+        _check_fields(kind, config)
+        fields = writable(kind, subresource, structure.owned_by(type_, config))
         client_side = _applied_by_client(type_, before, manager)
         entries = [] if live is None else managedfields.read(live)
         entries = [entry.with_fields(structure.fit_to_type(type_, entry.fields)) for entry in entries]
@@ -72,19 +74,32 @@ def apply(
         own = [entry for entry in entries if _is_same_applier(entry.manager, manager)]
         others = [entry for entry in entries if entry not in own]
         previous = reduce(fieldsets.union, (entry.fields for entry in own), Tree())
-        dropped = reduce(fieldsets.difference, (fields, *(entry.fields for entry in others)), previous)
-        new = _decode(kind, structure.remove(type_, structure.merge(type_, before, desired), dropped))
-        write = Write(kind, live, new, subresource)
+        owned = reduce(fieldsets.union, (entry.fields for entry in others), {"f:metadata": {}} | fields)
+        merged = structure.remove(type_, structure.merge(type_, before, config), previous, owned)
+        new = _decode(kind, merged)
+        # Decoding drops nulls and empty values, but applying them is a change that can conflict.
+        write = Write(kind, live, new, subresource, as_json=(before, merged))
         if not force:
             _refuse_conflicts(others, write, client_side)
         others = [write.take_from(entry) for entry in others]
     except structure.ItemKeyError as err:
         raise errors.BadRequest(f"cannot apply {kind.resource}: {err}") from err
+    _refuse_nulls(kind, merged, fields)
     time_s = now_s if _plain(new) != before else max((entry.time_s for entry in own), default=0)
     managedfields.write(new, [*others, Entry(manager, time_s, managedfields.serialize(fields))])
     if name in CLI_MANAGERS and not subresource:
         _update_last_applied(new, config)
     return new
+
+
+def _refuse_nulls(kind: Kind, merged: JSON, applied: Tree) -> None:
+    """Other writes drop the nulls that a custom kind's schema does not allow; an apply keeps them. Raises Invalid."""
+    if kind.custom:
+        found = FieldErrors()
+        content = {key: value for key, value in merged.items() if f"f:{key}" in applied and key != "metadata"}
+        check_nulls(content, kind.custom.schema, "", found)
+        if found.causes:
+            raise errors.invalid(kind, (merged.get("metadata") or {}).get("name", ""), found.causes)
 
 
 def _is_same_applier(one: Manager, other: Manager) -> bool:
@@ -108,7 +123,7 @@ def _update_last_applied(obj: ApiObject, config: JSON) -> None:
 def _plain(obj: ApiObject) -> JSON:
     data = to_json(obj)
     data["metadata"].pop("managedFields", None)
-    return _without_nulls(data)
+    return data
 
 
 def _without_nulls(value: JSON) -> JSON:
@@ -118,24 +133,12 @@ def _without_nulls(value: JSON) -> JSON:
     return [_without_nulls(item) for item in value] if isinstance(value, list) else value
 
 
-def _normalize(kind: Kind, config: JSON) -> JSON:
-    """The configuration with its values in the form that objects have: ``1000m`` is ``1``. Raises BadRequest."""
-    submitted = _without_nulls(config)
+def _check_fields(kind: Kind, config: JSON) -> None:
+    """Raise BadRequest if the configuration has unknown fields, or values of the wrong type."""
     unknown: list[tuple[str, str]] = []
-    decoded = to_json(_decode(kind, submitted, unknown))
+    metadata = _decode(kind, config, unknown).metadata
     if unknown:
-        metadata = decoded["metadata"]
-        name = "/".join(filter(None, (metadata.get("namespace"), metadata.get("name"))))
-        raise undeclared_fields_error(kind, name, unknown)
-    return _with_values_of(submitted, decoded)
-
-
-def _with_values_of(submitted: JSON, normal: JSON) -> JSON:
-    if isinstance(submitted, dict) and isinstance(normal, dict):
-        return {key: _with_values_of(item, normal.get(key, item)) for key, item in submitted.items()}
-    if isinstance(submitted, list) and isinstance(normal, list) and len(submitted) == len(normal):
-        return [_with_values_of(*pair) for pair in zip(submitted, normal, strict=True)]
-    return submitted if normal is None else normal
+        raise undeclared_fields_error(kind, "/".join(filter(None, (metadata.namespace, metadata.name))), unknown)
 
 
 def _decode(kind: Kind, data: JSON, unknown: list[tuple[str, str]] | None = None) -> ApiObject:

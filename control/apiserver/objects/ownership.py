@@ -50,6 +50,8 @@ def writable(kind: Kind, subresource: str, fields: Tree) -> Tree:
         ignored |= fields.keys() - {"f:status"}
     elif "status" in kind.subresources:
         ignored.add("f:status")
+    if kind.native == "CertificateSigningRequest":  # the server restores the spec on every update
+        ignored.add("f:spec")
     result = {key: node for key, node in fields.items() if key not in ignored}
     if metadata := {key: node for key, node in fields.get("f:metadata", {}).items() if key not in UNOWNED}:
         result["f:metadata"] = metadata
@@ -57,9 +59,20 @@ def writable(kind: Kind, subresource: str, fields: Tree) -> Tree:
 
 
 class Write:
-    """The change from ``old`` (None: a new object) to ``new``, which are in the version of ``kind``."""
+    """The change from ``old`` (None: a new object) to ``new``, which are in the version of ``kind``.
 
-    def __init__(self, kind: Kind, old: ApiObject | None, new: ApiObject, subresource: str = "") -> None:
+    ``as_json`` has the two documents to compare in their place for that version.
+    """
+
+    def __init__(
+        self,
+        kind: Kind,
+        old: ApiObject | None,
+        new: ApiObject,
+        subresource: str = "",
+        as_json: tuple[Any, Any] | None = None,
+    ) -> None:
+        self._as_json = as_json
         self._kind, self._old, self._new, self._subresource = kind, old, new, subresource
         self._changes: dict[str, Changes] = {}
 
@@ -91,7 +104,7 @@ class Write:
                         None if old is None else _to_version(old, kind, target),
                         _to_version(new, kind, target),
                     )
-        return kind, old, new
+        return kind, *(self._as_json or (old, new))
 
 
 def _to_version(obj: Any, kind: Kind, target: Kind) -> Any:

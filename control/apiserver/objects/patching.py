@@ -68,14 +68,18 @@ def _invalid_result(kind: Kind, name: str, cause: str, field_errors: Unknown) ->
 
 def _check_identity(kind: Kind, old: ObjectMeta, new: ObjectMeta) -> None:
     """Reject a patch that changes the name or namespace. Raises BadRequest."""
-    if not new.name:
-        message = "was undeterminable: name must be provided"
-        raise BadRequest(f"the name of the object ({old.name} based on URL) {message}")
     if new.name != old.name:
-        raise BadRequest(f"the name of the object ({new.name}) does not match the name on the URL ({old.name})")
+        raise name_error(new.name, old.name)
     if kind.namespaced and new.namespace and new.namespace != old.namespace:
         raise BadRequest("the namespace of the provided object does not match the namespace sent on the request")
     new.namespace = old.namespace
+
+
+def name_error(name: object, expected: str) -> BadRequest:
+    """The error for a patch that results in another name than that of the URL."""
+    if not name:
+        return BadRequest(f"the name of the object ({expected} based on URL) was undeterminable: name must be provided")
+    return BadRequest(f"the name of the object ({name}) does not match the name on the URL ({expected})")
 
 
 def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -> BadRequest:

@@ -81,7 +81,7 @@ class Allocator:
         """
         if old is not None:
             _inherit(service, old)
-        elif service.spec.type == "ExternalName":
+        if service.spec.type == "ExternalName" and (old is None or old.spec.type == "ExternalName"):
             if service.spec.clusterIP and not service.spec.clusterIPs:
                 service.spec.clusterIPs.append(service.spec.clusterIP)
             return  # validation refuses any address
@@ -101,7 +101,8 @@ class Allocator:
         is_free_form = spec.clusterIP == HEADLESS and not spec.selector  # its endpoints are the user's, of any family
         default_policy = "RequireDualStack" if is_free_form else "SingleStack"
         is_inherited = is_free_form or before.ipFamilyPolicy != "RequireDualStack"
-        spec.ipFamilyPolicy = spec.ipFamilyPolicy or (is_inherited and before.ipFamilyPolicy) or default_policy
+        if not spec.HasField("ipFamilyPolicy"):
+            spec.ipFamilyPolicy = (is_inherited and before.ipFamilyPolicy) or default_policy
         if not is_free_form and any(getattr(spec, name) != getattr(before, name) for name in FAMILY_FIELDS):
             self._check_families(spec)
         if not spec.ipFamilies:

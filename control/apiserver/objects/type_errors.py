@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from google.protobuf.descriptor import Descriptor
 
 from control.api.errors import BadRequest
+from control.api.formats import quantity
 from control.api.kind import MessageLike
 from control.api.meta import ApiObject, copy_of
 from control.api.serialization.encode import encode
@@ -29,7 +30,7 @@ SYNTAX = {
 }
 """Python's messages for text that is not JSON, and Go's counterparts."""
 UNFINISHED = "unexpected end of JSON input"
-QUANTITY = "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
+DECODED_AS = {"intorstring": "int32", "time": "string", "microtime": "string", "duration": "string"}
 
 
 class Location(NamedTuple):
@@ -85,6 +86,7 @@ def type_error_message(data: JSON, message: type[Any], path: str) -> str:
     """``json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32``."""
     inner: Any = message.DESCRIPTOR
     field: Field | None = None
+    item_type = ""
     location, value = Location(inner.name, (), _go_type(inner)), data
     for item, member in STEP.findall(path):
         if member:
@@ -98,12 +100,11 @@ def type_error_message(data: JSON, message: type[Any], path: str) -> str:
                 embedded.append(inner.name)
             value = value.get(member) if isinstance(value, dict) else None
             location = Location(struct, (*location.members, *embedded, member), _type_of(inner, field, whole=True))
+            item_type, inner = _type_of(inner, field, whole=False), _message_of(inner, field) or inner
         else:
-            assert field is not None
             value = _item(value, item)
-            location = location._replace(type=_type_of(inner, field, whole=False))
-        inner = _message_of(inner, field) or inner
-    special = fields_of(inner).special if field is not None and field.message else ""
+            location = location._replace(type=item_type)
+    special = fields_of(inner).special if location.type == item_type else ""
     return _value_message(location._replace(special=special), value)
 
 
@@ -123,6 +124,9 @@ def _message_of(owner: Descriptor, field: Field) -> Any:
 def _type_of(owner: Descriptor, field: Field, whole: bool) -> str:
     inner = _message_of(owner, field)
     name = _go_type(inner) if inner is not None else TYPES.get(field.scalar, field.scalar)
+    if field.go_type and field.map:
+        return field.go_type if whole else name
+    name = field.go_type or name
     if whole and (field.repeated or field.map):
         return f"[]{name}" if field.repeated else f"map[string]{name}"
     return name
@@ -134,15 +138,16 @@ def _go_type(descriptor: Descriptor) -> str:
 
 
 def _value_message(location: Location, value: JSON) -> str:
-    if location.special == "quantity" and isinstance(value, str | int | float) and not isinstance(value, bool):
-        return QUANTITY
+    if location.special == "quantity":
+        return quantity.kubernetes_error(str(value))
     if location.special in ("time", "microtime") and isinstance(value, str):
         return f'parsing time "{value}" as "{TIME}": cannot parse "{value}" as "2006"'
     if location.type == "[]uint8" and isinstance(value, str):
-        valid_prefix = re.match("(?:[A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{0,3}", value)
-        return f"illegal base64 data at input byte {valid_prefix.end() if valid_prefix else 0}"
+        illegal = re.search("[^A-Za-z0-9+/=\r\n]", value)
+        return f"illegal base64 data at input byte {illegal.start() if illegal else len(value) // 4 * 4}"
+    go_type = DECODED_AS.get(location.special, location.type)
     into = f"struct field {location.struct}.{'.'.join(location.members)}" if location.members else "value"
-    return f"json: cannot unmarshal {kind_of(value)} into Go {into} of type {location.type}"
+    return f"json: cannot unmarshal {kind_of(value)} into Go {into} of type {go_type}"
 
 
 def kind_of(value: JSON) -> str:

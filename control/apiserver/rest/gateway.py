@@ -12,6 +12,7 @@ from aiohttp import web
 from control.api import errors
 from control.api.custom.status import warnings_of
 from control.api.kind import ANSWERED, Kind
+from control.apiserver.admission.strategy import requires_version
 from control.apiserver.admission.warnings import collect_warnings
 from control.apiserver.auth.authorization import authorize, authorize_path, resolve_impersonation
 from control.apiserver.auth.revocation import require_not_revoked
@@ -340,16 +341,15 @@ class Gateway:
         body = await read_body(request, target.kind, target.kind.message)
         dry_run = is_dry_run(request.query, "CreateOptions")
         obj = await self._registry.create(body.obj, target.namespace, user, dry_run, is_checked=True)
-        return await _object_response(request, target.kind, obj, 201, body.warnings)
+        return await _object_response(request, target.kind, obj, 201)
 
     async def _update(self, request: web.Request, target: Target, user: User) -> web.Response:
         body = await read_body(request, target.kind, target.kind.message)
         check_name(target, body.obj)
         dry_run = is_dry_run(request.query, "UpdateOptions")
-        obj = await self._registry.update(
-            body.obj, target.subresource, user, dry_run, target.namespace, needs_version=target.kind.custom is not None
-        )
-        return await _object_response(request, target.kind, obj, 200, body.warnings)
+        needs_version, args = requires_version(target.kind), (target.subresource, user, dry_run, target.namespace)
+        obj = await self._registry.update(body.obj, *args, needs_version=needs_version)
+        return await _object_response(request, target.kind, obj, 200)
 
     async def _patch(self, request: web.Request, target: Target, user: User) -> web.Response:
         is_strict = request.query.get("fieldValidation") == "Strict"

@@ -37,15 +37,12 @@ async def selection(request: web.Request, target: Target) -> Selection:
 
 
 async def read_body(request: web.Request, kind: Kind, message: type[Any]) -> bodies.Body:
-    """The object in the body. Raises BadRequest."""
-    return await compute(
-        bodies.decode_object,
-        kind,
-        message,
-        await body_of(request),
-        request.headers.get("Content-Type", ""),
-        request.query.get("fieldValidation", "Warn"),
-    )
+    """The object in the body. Its warnings are also part of an error response. Raises BadRequest."""
+    content_type, validation = request.headers.get("Content-Type", ""), request.query.get("fieldValidation", "Warn")
+    body = await compute(bodies.decode_object, kind, message, await body_of(request), content_type, validation)
+    for warning in body.warnings:
+        warnings.add(warning)
+    return body
 
 
 def check_name(target: Target, obj: ApiObject) -> None:

@@ -21,7 +21,7 @@ def table(directory: Path, body: str) -> str:
 def field(directory: Path, declaration: str, comment: str = "") -> list[str]:
     """The columns of a field: json, written, strategy, merge key, list type."""
     text = table(directory, f"message M {{\n  {declaration} = 1;{comment and f'  // {comment}'}\n}}\n")
-    return text.splitlines()[1].split("\t")[1:]
+    return text.splitlines()[1].split("\t")[1:6]
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_most_fields_need_no_comment(tmp_path: Path, declaration: str, columns: 
 
 def test_items_of_a_list_are_always_written(tmp_path: Path) -> None:
     assert table(tmp_path, "message MList {\n  repeated MList items = 2;\n}\n") == (
-        "k8s.io.x.MList\nitems\titems\talways\t\t\t\n"
+        "k8s.io.x.MList\nitems\titems\talways\t\t\t\t\t\t\n"
     )
 
 
@@ -68,7 +68,7 @@ def test_annotations_override_the_defaults(tmp_path: Path, declaration: str, com
 
 def test_an_annotation_may_precede_the_field(tmp_path: Path) -> None:
     text = table(tmp_path, "message M {\n  // json: always\n  optional string a = 1;\n  optional string b = 2;\n}\n")
-    assert text.splitlines()[1:] == ["a\ta\talways\t\t\t", "b\tb\t\t\t\t"]
+    assert text.splitlines()[1:] == ["a\ta\talways\t\t\t\t\t\t", "b\tb\t\t\t\t\t\t\t"]
 
 
 def test_a_message_may_be_encoded_as_a_scalar(tmp_path: Path) -> None:

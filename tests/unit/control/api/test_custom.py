@@ -114,18 +114,12 @@ def test_valid_objects_pass(spec: Any) -> None:
         ({"cronSpec": ""}, "cronSpec", 'Invalid value: "": {at} should be at least 1 chars long'),
         ({"cronSpec": "123456"}, "cronSpec", "Too long: may not be more than 5 bytes"),
         ({"mode": "c"}, "mode", 'Unsupported value: "c": supported values: "b", "a"'),
-        ({"port": 1.5}, "port", 'Invalid value: "number": {at} must be of type integer,string: "number"'),
         ({"tags": ["a", "a"]}, "tags[1]", 'Duplicate value: "a"'),
         ({"tags": ["a", "b", "c"]}, "tags", "Too many: 3: must have at most 2 items"),
         ({"ports": [{"name": "a"}, {"name": "a"}]}, "ports[1]", 'Duplicate value: {"name":"a"}'),
         ({"ports": [{}]}, "ports[0].name", "Required value"),
         ({"labels": {"a": 1}}, "labels.a", 'Invalid value: "integer": {at} must be of type string: "integer"'),
         ({"host": "x"}, "host", 'Invalid value: "x": {at} must be of type ipv4: "x"'),
-        (
-            {"one": {"x": {}, "y": {}}},
-            "one",
-            'Invalid value: "": "spec.one" must validate one and only one schema (oneOf). Found 2 valid alternatives',
-        ),
     ],
 )
 def test_schema_violations_use_the_kubernetes_messages(spec: Any, field: str, message: str) -> None:
@@ -333,11 +327,28 @@ def test_the_root_must_be_an_object_and_may_not_redefine_metadata() -> None:
     )
 
 
+def test_failed_alternatives_are_reported_without_a_field() -> None:
+    assert validation_errors({"one": {"x": {}, "y": {}}}) == [
+        '<nil>: Invalid value: "": "spec.one" must validate one and only one schema (oneOf). Found 2 valid alternatives'
+    ]
+    assert validation_errors({"port": 1.5})[:2] == [
+        'spec.port: Invalid value: "number": spec.port in body must be of type integer,string: "number"',
+        '<nil>: Invalid value: "": "spec.port" must validate at least one schema (anyOf)',
+    ]
+
+
 def test_an_invalid_crd_is_reported_by_field() -> None:
     crd = definition("Crontabs", "CronTab", group="example", scope="Namespace", versions=[])
     crd.metadata.name = "x"
     fields = {cause.field for cause in validate(crd)}
-    assert fields == {"metadata.name", "spec.group", "spec.scope", "spec.names.plural", "spec.versions"}
+    assert fields == {
+        "metadata.name",
+        "spec.group",
+        "spec.scope",
+        "spec.names.plural",
+        "spec.versions",
+        "status.storedVersions",
+    }
 
 
 def test_the_schema_determines_the_granularity_of_field_ownership() -> None:
@@ -352,7 +363,7 @@ def test_the_schema_determines_the_granularity_of_field_ownership() -> None:
     owned = structure.owned_by(type_, {"spec": spec})["f:spec"]
     assert owned["f:tags"] == {'v:"a"': {}} and owned["f:cronSpec"] == {}
     assert owned["f:ports"] == {'k:{"name":"a"}': {".": {}, "f:name": {}, "f:number": {}}}
-    assert owned["f:labels"] == {"f:a": {}} and owned["f:free"] == {"f:x": {"f:y": {}}}
+    assert owned["f:labels"] == {"f:a": {}} and owned["f:free"] == {"f:x": {".": {}, "f:y": {}}}
 
 
 @pytest.mark.parametrize(

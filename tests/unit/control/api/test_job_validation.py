@@ -154,7 +154,11 @@ def test_a_jobs_template_is_immutable_but_its_parallelism_is_not() -> None:
 
 
 def test_only_placement_and_resources_change_in_the_template_of_a_suspended_job() -> None:
-    for suspend, image, field in ((False, "i", ["spec.template"]), (True, "i", []), (True, "j", ["spec.template"])):
+    for suspend, image, field in (
+        (False, "i", ["spec.template"]),
+        (True, "i", []),
+        (True, "j", ["spec.template.spec"]),
+    ):
         old = job(suspend=suspend)
         new = meta.copy_of(old)
         new.spec.template.spec.nodeSelector["disk"] = "ssd"

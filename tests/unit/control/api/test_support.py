@@ -116,7 +116,7 @@ def extended_sysctl(monkeypatch: pytest.MonkeyPatch) -> Any:
     name = core.Sysctl.DESCRIPTOR.full_name
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
-    monkeypatch.setitem(fields._blocks(), name, ("", fields._blocks()[name][1] + "\nscope\tscope\t\t\t\t"))
+    monkeypatch.setitem(fields._blocks(), name, ("", fields._blocks()[name][1] + "\nscope\tscope" + 7 * "\t"))
     monkeypatch.setattr(fields, "_resolved", {})
     return message_factory.GetMessageClass(pool.FindMessageTypeByName(name))
 

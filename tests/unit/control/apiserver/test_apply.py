@@ -29,7 +29,8 @@ def deployment(**spec: Any) -> dict[str, Any]:
 
 
 def config_map(labels: dict[str, str] | None = None, **data: str) -> dict[str, Any]:
-    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m", "labels": labels or {}}, "data": data}
+    metadata = {"name": "m"} if labels is None else {"name": "m", "labels": labels}
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}
 
 
 class Applier:
@@ -138,12 +139,20 @@ async def test_items_of_lists_are_owned_by_their_keys(apply: Applier) -> None:
     assert not reduced.spec.template.spec.containers[0].env
 
 
-async def test_values_are_compared_in_canonical_form(apply: Applier) -> None:
+async def test_an_empty_map_conflicts_although_it_is_not_stored(apply: Applier) -> None:
+    await apply(config_map({}, a="1"))
+    with pytest.raises(errors.Conflict, match=r'conflict with "me": \.metadata\.labels$'):
+        await apply(config_map({}, a="1"), by="other")
+
+
+async def test_quantities_are_compared_as_written(apply: Applier) -> None:
     def with_cpu_limit(cpu: str) -> dict[str, Any]:
         return deployment(containers=[{"name": "c", "image": "web:1", "resources": {"limits": {"cpu": cpu}}}])
 
     await apply(with_cpu_limit("1"))
-    same = await apply(with_cpu_limit("1000m"), by="other")  # no conflict: the quantities are equal
+    with pytest.raises(errors.Conflict, match=r"\.limits\.cpu$"):
+        await apply(with_cpu_limit("1000m"), by="other")
+    same = await apply(with_cpu_limit("1000m"))
     assert to_json(same)["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]["cpu"] == "1"
 
 
@@ -191,7 +200,7 @@ async def test_an_invalid_apply_request_is_rejected(client: Client, change: dict
 
 
 async def test_list_items_with_missing_or_duplicate_keys_are_rejected(apply: Applier) -> None:
-    with pytest.raises(errors.BadRequest, match="an item of a list needs name"):
+    with pytest.raises(errors.Invalid, match=r"containers\[0\].name: Required value"):
         await apply(deployment(containers=[{"image": "web:1"}]))
     with pytest.raises(errors.BadRequest, match="two items of a list have the same name"):
         await apply(deployment(containers=[{"name": "c"}, {"name": "c"}]))

@@ -137,7 +137,7 @@ async def test_an_invalid_policy_is_reported_by_field(client: Client) -> None:
     with pytest.raises(errors.Invalid) as caught:
         await put(client, "ValidatingAdmissionPolicy", "p", validations=[{"expression": "object.("}])
     invalid_fields = {cause.field for cause in caught.value.details.causes}
-    assert invalid_fields == {"spec.matchConstraints.resourceRules", "spec.validations[0].expression"}
+    assert invalid_fields == {"spec.matchConstraints", "spec.validations[0].expression"}
     with pytest.raises(errors.Invalid, match="must not contain both Deny and Warn"):
         both = {"policyName": "p", "validationActions": ["Deny", "Warn"]}
         await put(client, "ValidatingAdmissionPolicyBinding", "b", **both)
@@ -288,7 +288,7 @@ spec:
             type: array
             maxItems: 64
             x-kubernetes-validations:
-            - rule: self.all(a, self.exists_one(b, a.port == b.port && a.?host == b.?host))
+            - rule: self.all(a, self.exists_one(b, a.port == b.port && (!has(a.host) || a.host == b.host)))
               message: listeners must differ in port or host
             items:
               type: object

@@ -16,6 +16,6 @@ refused:
   eventTime: {eventTime: null}
   action: {action: ''}
   type: {type: Good}
-  deprecatedCount: {deprecatedCount: 1}
+  count: {deprecatedCount: 1}
 fixed:
-  note: {note: It stopped.}
+  message: {note: It stopped.}

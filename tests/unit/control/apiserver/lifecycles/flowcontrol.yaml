@@ -30,7 +30,7 @@ refused:
       - subjects:
         - kind: User
           user: {name: robot}
-  spec.rules[0].subjects[0].group.name:
+  spec.rules[0].subjects[0].group:
     spec:
       rules:
       - subjects:

@@ -46,7 +46,7 @@ refused:
       drivers:
       - {name: x}
 fixed:
-  spec.drivers[0]:
+  spec.drivers:
     spec:
       drivers:
       - {name: disks.example.com, nodeID: b}
