@@ -1,16 +1,12 @@
-"""Type-check an expression, and estimate its maximum evaluation cost.
-
-Types carry the maximum length of their values, so one pass does both. Kubernetes assumes the worst case when it loses
-track of a length; this estimate is then lower. Source: cel-spec, "Gradual Type Checking".
-"""
+"""Type-check an expression. Source: cel-spec, "Gradual Type Checking"."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, ExpressionError, spend
+from control.api.cel.budget import Budget, ExpressionError, spend
 from control.api.cel.library import OVERLOADS
 from control.api.cel.library.timestamps import duration, timestamp
-from control.api.cel.overloads import succeeds
+from control.api.cel.overloads import Overload, succeeds
 from control.api.cel.syntax import Node, dotted_name, format_error, parse
 from control.api.cel.types import (
     BOOL,
@@ -41,10 +37,12 @@ LITERALS = {
 
 
 class CheckResult(NamedTuple):
-    """The type of an expression, and its maximum evaluation cost."""
+    """The type of an expression, and the types and matching overloads of its nodes, by their ``id``."""
 
     type: Type
-    cost: int
+    tree: Node
+    types: Mapping[int, Type]
+    overloads: Mapping[int, list[Overload]]
 
 
 def check(text: str, variables: Scope) -> CheckResult:
@@ -52,11 +50,11 @@ def check(text: str, variables: Scope) -> CheckResult:
 
     An entry of ``variables`` whose name ends in ``{}`` is a type of objects that the expression may construct.
     """
-    checker = _Checker()
-    checked = Budget().run(checker.check, parse(text), variables)
+    checker, tree = _Checker(), parse(text)
+    type_ = Budget().run(checker.check, tree, variables)
     if checker.errors:
         raise ExpressionError("\n".join(format_error(text, *error) for error in sorted(checker.errors)[:ERRORS_MAX]))
-    return checked
+    return CheckResult(type_, tree, checker.types, checker.overloads)
 
 
 class _Checker:
@@ -64,23 +62,28 @@ class _Checker:
 
     def __init__(self) -> None:
         self.errors: list[tuple[int, str]] = []
+        self.types: dict[int, Type] = {}
+        self.overloads: dict[int, list[Overload]] = {}
 
-    def check(self, node: Node, scope: Scope) -> CheckResult:
+    def check(self, node: Node, scope: Scope) -> Type:
         spend(1)
+        type_ = self.types[id(node)] = self._infer(node, scope)
+        return type_
+
+    def _infer(self, node: Node, scope: Scope) -> Type:
         if (name := dotted_name(node)) in scope or name in TYPE_VALUES:
-            return CheckResult(scope.get(name, Type("type")), int(name in scope))
+            return scope.get(name, Type("type"))
         match node.kind:
             case "literal":
-                size = len(node.value) if isinstance(node.value, str | bytes) else 1
-                return CheckResult(Type(TYPE_NAMES[type(node.value)], size=size), 0)
+                return Type(TYPE_NAMES[type(node.value)])
             case "name":
-                return CheckResult(self._undeclared_error(node), 1)
+                return self._undeclared_error(node)
             case "select" | "has" | "maybe":
                 return self._select(node, scope)
             case "call" | "method":
                 return self._call(node, scope)
             case "logic":
-                return CheckResult(BOOL, sum(self._test(part, scope) for part in node.parts))
+                return self._test(node.parts, scope)
             case "choice":
                 return self._choice(node, scope)
             case "list" | "map":
@@ -103,14 +106,13 @@ class _Checker:
             self._error(node, f"expected type '{expected}' but found '{actual}'")
         return {"A": DYN, "B": DYN} | bound
 
-    def _test(self, node: Node, scope: Scope) -> int:
-        """Check a condition, and return its cost."""
-        type_, cost = self.check(node, scope)
-        self._expect(node, BOOL, type_)
-        return cost
+    def _test(self, conditions: tuple[Node, ...], scope: Scope) -> Type:
+        for condition in conditions:
+            self._expect(condition, BOOL, self.check(condition, scope))
+        return BOOL
 
-    def _select(self, node: Node, scope: Scope) -> CheckResult:
-        operand, cost = self.check(node.parts[0], scope)
+    def _select(self, node: Node, scope: Scope) -> Type:
+        operand = self.check(node.parts[0], scope)
         is_optional = operand.name == "optional_type"
         if is_optional:
             operand = operand.params[0]
@@ -119,75 +121,62 @@ class _Checker:
         elif operand.fields is not None:
             field = operand.fields(node.value) or self._error(node, f"undefined field '{node.value}'")
         elif is_dynamic(operand):
-            field, cost = DYN, cost - (node.kind == "select")
+            field = DYN
         else:
             field = self._error(node, f"type '{operand}' does not support field selection")
         if node.kind == "has":
-            return CheckResult(BOOL, cost)
-        return CheckResult(
-            optional_of(field) if is_optional or node.kind == "maybe" else field, cost + (not is_optional)
-        )
+            return BOOL
+        return optional_of(field) if is_optional or node.kind == "maybe" else field
 
-    def _call(self, node: Node, scope: Scope) -> CheckResult:
-        errors = len(self.errors)
+    def _call(self, node: Node, scope: Scope) -> Type:
+        errors, matching = len(self.errors), self.overloads.setdefault(id(node), [])
         if node.value == "format" and node.parts and node.parts[-1].kind == "list":
             node = node._replace(parts=(*node.parts[:-1], node.parts[-1]._replace(value="mixed")))
-        args = [self.check(part, scope) for part in node.parts]
+        types = [self.check(part, scope) for part in node.parts]
         if node.value not in OVERLOADS:
-            return CheckResult(self._undeclared_error(node), 0)
-        types, sizes = [arg.type for arg in args], [arg.type.size for arg in args]
-        results, cost = [], 0
+            return self._undeclared_error(node)
+        results = []
         for overload in OVERLOADS[node.value]:
             bound: dict[str, Type] = {}
-            if (overload.is_method, len(overload.params)) == (node.kind == "method", len(args)) and all(
+            if (overload.is_method, len(overload.params)) == (node.kind == "method", len(types)) and all(
                 binds(*pair, bound) for pair in zip(overload.params, types, strict=True)
             ):
-                results.append(substitute(overload.result, bound, overload.size(*sizes)))
-                cost = max(cost, overload.cost(*sizes) if overload.cost else 1)
+                results.append(substitute(overload.result, bound))
+                matching.append(overload)
         if not results:
             type_names = [*map(str, types)]
             receiver = f"{type_names.pop(0)}." if node.kind == "method" else ""
             applied = f"'{node.value}' applied to '{receiver}({', '.join(type_names)})'"
-            return CheckResult(self._error(node, f"found no matching overload for {applied}"), 0)
+            return self._error(node, f"found no matching overload for {applied}")
         if node.value in LITERALS and len(self.errors) == errors:
-            self._check_literal(node.value, node.parts[min(1, len(args) - 1)])
-        result = (
-            results[0]
-            if results.count(results[0]) == len(results)
-            else DYN.with_size(max(candidate.size for candidate in results))
-        )
-        return CheckResult(result, cost + sum(arg.cost for arg in args))
+            self._check_literal(node.value, node.parts[min(1, len(types) - 1)])
+        return results[0] if results.count(results[0]) == len(results) else DYN
 
     def _check_literal(self, function: str, arg: Node) -> None:
         if arg.kind == "literal" and isinstance(arg.value, str) and not succeeds(LITERALS[function])(arg.value):
             self._error(arg, f"invalid {function} argument")
 
-    def _choice(self, node: Node, scope: Scope) -> CheckResult:
+    def _choice(self, node: Node, scope: Scope) -> Type:
         test, then, otherwise = (self.check(part, scope) for part in node.parts)
-        result = common_type(then.type, otherwise.type)
-        if result is None or not binds(BOOL, test.type, {}):
-            applied = f"'_?_:_' applied to '({test.type}, {then.type}, {otherwise.type})'"
+        result = common_type(then, otherwise)
+        if result is None or not binds(BOOL, test, {}):
+            applied = f"'_?_:_' applied to '({test}, {then}, {otherwise})'"
             result = self._error(node, f"found no matching overload for {applied}")
-        return CheckResult(result, test.cost + max(then.cost, otherwise.cost))
+        return result
 
-    def _entry_value(self, entry: Node, scope: Scope) -> CheckResult:
-        type_, cost = self.check(entry.parts[-1], scope)
-        return CheckResult(
-            self._expect(entry.parts[-1], optional_of(Type("A")), type_)["A"] if entry.value else type_, cost
-        )
+    def _entry_value(self, entry: Node, scope: Scope) -> Type:
+        type_ = self.check(entry.parts[-1], scope)
+        return self._expect(entry.parts[-1], optional_of(Type("A")), type_)["A"] if entry.value else type_
 
-    def _aggregate(self, node: Node, scope: Scope) -> CheckResult:
+    def _aggregate(self, node: Node, scope: Scope) -> Type:
         """A list or map. All items have one type, except in the arguments of ``format``."""
-        key, value, cost = OPEN, OPEN, BASE_COSTS[node.kind]
+        key, value = OPEN, OPEN
         for entry in node.parts:
             if node.kind == "map":
-                checked = self.check(entry.parts[0], scope)
-                key, cost = self._unify(entry.parts[0], key, checked.type), cost + checked.cost
-            checked = self._entry_value(entry, scope)
-            value = DYN if node.value == "mixed" else self._unify(entry.parts[-1], value, checked.type)
-            cost += checked.cost
-        size = len(node.parts)
-        return CheckResult(list_of(value, size) if node.kind == "list" else map_of(key, value, size), cost)
+                key = self._unify(entry.parts[0], key, self.check(entry.parts[0], scope))
+            item = self._entry_value(entry, scope)
+            value = DYN if node.value == "mixed" else self._unify(entry.parts[-1], value, item)
+        return list_of(value) if node.kind == "list" else map_of(key, value)
 
     def _unify(self, node: Node, known: Type, actual: Type) -> Type:
         merged = common_type(known, actual)
@@ -196,47 +185,45 @@ class _Checker:
             return known
         return merged
 
-    def _struct(self, node: Node, scope: Scope) -> CheckResult:
+    def _struct(self, node: Node, scope: Scope) -> Type:
         """``JSONPatch{op: "add"}``. A type without ``fields`` allows any field, and nested types: ``Object.spec``."""
         head, dot, _ = node.value.partition(".")
-        type_, cost = scope.get(f"{head}{{}}"), BASE_COSTS["struct"]
+        type_ = scope.get(f"{head}{{}}")
         if type_ is None or (dot and type_.fields):
-            return CheckResult(self._undeclared_error(node), 0)
+            return self._undeclared_error(node)
         for entry in node.parts:
             name, actual = entry.parts[0].value, self._entry_value(entry, scope)
             expected = type_.fields(name) if type_.fields else DYN
-            self._expect(entry, expected or self._error(entry, f"undefined field '{name}'"), actual.type)
-            cost += actual.cost
-        return CheckResult(Type(node.value, fields=type_.fields or (lambda _: DYN)), cost)
+            self._expect(entry, expected or self._error(entry, f"undefined field '{name}'"), actual)
+        return Type(node.value, fields=type_.fields or (lambda _: DYN))
 
-    def _macro(self, node: Node, scope: Scope) -> CheckResult:
-        (macro, names), (receiver, cost) = node.value, self.check(node.parts[0], scope)
+    def _macro(self, node: Node, scope: Scope) -> Type:
+        (macro, names), receiver = node.value, self.check(node.parts[0], scope)
         if macro in ("bind", "optMap", "optFlatMap"):
             value = receiver if macro == "bind" else self._expect(node, optional_of(Type("A")), receiver)["A"]
             body = self.check(node.parts[1], {**scope, names[0]: value})
             if macro == "optFlatMap":
-                self._expect(node, optional_of(DYN), body.type)
-            return CheckResult(optional_of(body.type) if macro == "optMap" else body.type, cost + body.cost)
+                self._expect(node, optional_of(DYN), body)
+            return optional_of(body) if macro == "optMap" else body
         variables = self._loop_variables(node.parts[0], receiver, len(names))
         scope = {**scope, **dict(zip(names, variables, strict=True))}
-        step = STEP_COSTS[macro] + (self._test(node.parts[1], scope) if len(node.parts) == 3 else 0)
-        body, size = self.check(node.parts[-1], scope), receiver.size
+        self._test(node.parts[1:-1], scope)
+        body = self.check(node.parts[-1], scope)
         if macro in ("all", "exists", "exists_one", "filter"):
-            self._expect(node.parts[-1], BOOL, body.type)
+            self._expect(node.parts[-1], BOOL, body)
         match macro:
             case "all" | "exists" | "exists_one":
                 result = BOOL
             case "filter" | "sortBy":
-                result = list_of(variables[0], size)
+                result = list_of(variables[0])
             case "transformMap":
-                result = map_of(variables[0], body.type, size)
+                result = map_of(variables[0], body)
             case "transformMapEntry":
-                bound = self._expect(node.parts[-1], map_of(Type("A"), Type("B")), body.type)
-                result = map_of(bound["A"], bound["B"], size)
+                bound = self._expect(node.parts[-1], map_of(Type("A"), Type("B")), body)
+                result = map_of(bound["A"], bound["B"])
             case _:
-                result = list_of(body.type, size)
-        cost += BASE_COSTS.get(result.name, int(macro == "exists_one")) + 1
-        return CheckResult(result, cost + size * (step + body.cost))
+                result = list_of(body)
+        return result
 
     def _loop_variables(self, node: Node, container: Type, count: int) -> tuple[Type, ...]:
         if container.name == "list":

@@ -8,6 +8,7 @@ from typing import Any
 
 from control.api.cel.budget import EXPRESSION_COST_MAX, ExpressionError
 from control.api.cel.checker import CheckResult, Scope, check
+from control.api.cel.cost import estimate_cost
 from control.api.cel.library.authorizer import PREFIX
 from control.api.cel.types import BOOL, DYN, INT, NULL, STRING, TIMESTAMP, Type, is_dynamic, list_of, map_of, object_of
 from control.api.checks.field_errors import FieldErrors
@@ -117,7 +118,7 @@ def validate_selector(text: str, path: str, errors: FieldErrors) -> None:
     elif checked := _try_check(text, {"device": DEVICE}, path, errors):
         if checked.type != BOOL and not is_dynamic(checked.type):
             errors.invalid(path, text, f"must evaluate to bool or the unknown type, not {checked.type}")
-        elif checked.cost > EXPRESSION_COST_MAX:
+        elif estimate_cost(checked, DEVICE) > EXPRESSION_COST_MAX:
             errors.forbidden(path, "too complex, exceeds cost limit")
 
 

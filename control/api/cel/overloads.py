@@ -14,8 +14,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 class Overload:
     """One signature of a function. The receiver of a method is its first parameter.
 
-    ``cost`` computes Kubernetes' cost from the lengths of the arguments; without it the cost is 1. ``size`` computes
-    the maximum length of the result from the same lengths.
+    ``cost`` computes Kubernetes' cost from the lengths of the arguments; without it the cost is 1.
     """
 
     is_method: bool
@@ -23,7 +22,6 @@ class Overload:
     result: Type
     run: Callable[..., Any]
     cost: Callable[..., int] | None
-    size: Callable[..., int]
 
 
 OVERLOADS: dict[str, list[Overload]] = {}
@@ -39,28 +37,24 @@ def first(length: int = 1, *_: int) -> int:
     return length
 
 
-def define(
-    signature: str, run: Callable[..., Any], cost: Callable[..., int] | None = None, size: Callable[..., int] = first
-) -> None:
+def define(signature: str, run: Callable[..., Any], cost: Callable[..., int] | None = None) -> None:
     """Add a function, ``size(string) int``, or a method, ``string:size() int``. ``[, int]`` is optional."""
     if optional := re.fullmatch(r"(.*\(.*)\[(.*)\](\).*)", signature):
-        define(optional[1] + optional[3], run, cost, size)
+        define(optional[1] + optional[3], run, cost)
         signature = "".join(optional.groups())
     head, _, result = signature.rpartition(" ")
     receiver, _, call = head.rpartition(":")
     name, _, params = call[:-1].partition("(")
-    overload = Overload(bool(receiver), _types(f"{receiver},{params}"), _types(result)[0], run, cost, size)
+    overload = Overload(bool(receiver), _types(f"{receiver},{params}"), _types(result)[0], run, cost)
     OVERLOADS.setdefault(name, []).append(overload)
 
 
-def defines(
-    *signatures: str, cost: Callable[..., int] | None = None, size: Callable[..., int] = first
-) -> Callable[[F], F]:
+def defines(*signatures: str, cost: Callable[..., int] | None = None) -> Callable[[F], F]:
     """``define`` as a decorator."""
 
     def add(run: F) -> F:
         for signature in signatures:
-            define(signature, run, cost, size)
+            define(signature, run, cost)
         return run
 
     return add

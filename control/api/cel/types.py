@@ -53,7 +53,7 @@ def map_of(key: Type, value: Type, size: int = 1) -> Type:
 
 def optional_of(value: Type) -> Type:
     """The type of a value that may be absent."""
-    return Type("optional_type", (value,), value.size)
+    return Type("optional_type", (value,))
 
 
 def object_of(name: str, /, **fields: Type) -> Type:
@@ -71,16 +71,15 @@ def common_type(one: Type, other: Type) -> Type | None:
     spend(1)
     if OPEN in (one, other):
         return other if one == OPEN else one
-    size = max(one.size, other.size)
     if DYN in (one, other):
-        return DYN.with_size(size)
+        return DYN
     if NULL in (one, other):
         rest = other if one == NULL else one
         return None if rest.name in NEVER_NULL else rest
     if one.name != other.name:
         return None
     params = [common_type(*pair) for pair in zip(one.params, other.params, strict=True)]
-    return None if None in params else Type(one.name, tuple(filter(None, params)), size, one.fields)
+    return None if None in params else Type(one.name, tuple(filter(None, params)), fields=one.fields)
 
 
 def binds(expected: Type, actual: Type, bound: dict[str, Type]) -> bool:
@@ -96,11 +95,8 @@ def binds(expected: Type, actual: Type, bound: dict[str, Type]) -> bool:
     return all(binds(*pair, bound) for pair in zip(expected.params, actual.params, strict=True))
 
 
-def substitute(type_: Type, bound: dict[str, Type], size: int) -> Type:
-    """Replace ``A`` and ``B`` in a type with their bindings. Its other parts get the maximum length ``size``."""
+def substitute(type_: Type, bound: dict[str, Type]) -> Type:
+    """Replace ``A`` and ``B`` in a type with their bindings."""
     if type_.name in VARIABLES:
         return bound.get(type_.name, OPEN)
-    params = tuple(substitute(param, bound, size) for param in type_.params)
-    if type_.name == "optional_type":
-        return optional_of(params[0])
-    return Type(type_.name, params, size if type_.name in ("string", "bytes", "list", "map", "dyn") else 1)
+    return Type(type_.name, tuple(substitute(param, bound) for param in type_.params))

@@ -10,12 +10,13 @@ from typing import Any, NamedTuple
 
 from control.api.cel.budget import REQUEST_COST_MAX, Budget, CostLimitExceeded, ExpressionError
 from control.api.cel.checker import check
+from control.api.cel.cost import estimate_cost
 from control.api.cel.library import OVERLOADS
 from control.api.cel.program import NO_OVERLOAD, evaluate, message_of
 from control.api.cel.syntax import parse
 from control.api.cel.types import BOOL, STRING, Type, optional_of
 from control.api.cel.values import NONE, Optional
-from control.api.checks.field_errors import FieldErrors
+from control.api.checks.field_errors import ROOT, FieldErrors
 from control.api.custom.cel_types import REQUEST_BYTES_MAX, Schema, as_resource, bytes_min, type_of, value_of
 from control.api.custom.correlation import ABSENT, LIST_TYPE, is_unchanged, old_items
 from control.api.custom.definitions import RULES, child_schemas
@@ -118,15 +119,15 @@ def _validate_rule(rule: Schema, path: str, node: _SchemaNode, errors: FieldErro
         return {}
     if _field_path(node.schema, rule.get("fieldPath", "")) is None:
         errors.invalid(f"{path}.fieldPath", rule["fieldPath"], "must be a valid path")
+        return {}
     variables = {"self": self, "oldSelf": optional_of(self) if rule.get("optionalOldSelf") else self}
-    cost = _estimate(rule["rule"], variables, BOOL, f"{path}.rule", errors)
+    cost = _estimate(rule, "rule", variables, path, errors)
     if cost is None:
         return {}
     count = REQUEST_BYTES_MAX // (bytes_min(node.schema) + 1) if node.copies is None else node.copies
     costs = {f"{path}.rule": cost * count}
-    if text := rule.get("messageExpression"):
-        message_path = f"{path}.messageExpression"
-        costs[message_path] = _estimate(text, variables, STRING, message_path, errors) or 0
+    if rule.get("messageExpression"):
+        costs[f"{path}.messageExpression"] = _estimate(rule, "messageExpression", variables, path, errors) or 0
     if "oldSelf" not in (_names_in(rule["rule"]) or ()):
         if "optionalOldSelf" in rule:
             detail = "may not be set if oldSelf is not used in rule"
@@ -137,18 +138,18 @@ def _validate_rule(rule: Schema, path: str, node: _SchemaNode, errors: FieldErro
     return costs
 
 
-def _estimate(text: str, variables: dict[str, Type], expected: Type, path: str, errors: FieldErrors) -> int | None:
-    """The cost of an expression, or None if it is invalid."""
-    field = "" if expected == BOOL else "messageExpression "
+def _estimate(rule: Schema, field: str, variables: dict[str, Type], path: str, errors: FieldErrors) -> int | None:
+    """The cost of the expression in a field of the rule, or None if it is invalid."""
+    prefix, expected = ("", BOOL) if field == "rule" else (f"{field} ", STRING)
     try:
-        type_, cost = check(text, variables)
+        checked = check(rule[field], variables)
     except ExpressionError as err:
-        errors.invalid(path, text, f"{field}compilation failed: {err}")
+        errors.invalid(f"{path}.{field}", rule, f"{prefix}compilation failed: {err}")
         return None
-    if type_ != expected:
-        errors.invalid(path, text, f"{field or 'cel expression '}must evaluate to a {expected}")
+    if checked.type != expected:
+        errors.invalid(f"{path}.{field}", rule, f"{prefix or 'cel expression '}must evaluate to a {expected}")
         return None
-    return min(cost, 2**64)
+    return estimate_cost(checked, variables["self"])
 
 
 def _cost_error(subject: str, factor: float) -> str:
@@ -197,7 +198,7 @@ def check_rules(
                 _check_rule(rule, value, budget, errors, ratchets)
             except CostLimitExceeded as err:
                 detail = f"'{err}': {NO_FURTHER} due to call cost exceeds limit for rule: {_title(rule)}"
-                errors.invalid(value.path, value.schema.get("type", ""), detail)
+                errors.invalid(value.path or ROOT, value.schema.get("type", ""), detail)
                 return
         stack += reversed([*_child_values(value)])
 
@@ -235,11 +236,11 @@ def _check_rule(rule: Schema, value: _Value, budget: Budget, errors: FieldErrors
     except ExpressionError as err:
         mismatch = f"'{err}': call arguments did not match a supported operator, function or macro signature for"
         detail = mismatch if str(err) == NO_OVERLOAD else f"{err} evaluating"
-        errors.invalid(value.path, value.schema.get("type", ""), f"{detail} rule: {_title(rule)}")
+        errors.invalid(value.path or ROOT, value.schema.get("type", ""), f"{detail} rule: {_title(rule)}")
         return
     message = message_of(rule.get("messageExpression", ""), variables, budget)
     message = message or f"{'' if rule.get('message') else 'failed rule: '}{_title(rule)}"
-    path = (value.path + (_field_path(value.schema, rule.get("fieldPath", "")) or "")).removeprefix(".")
+    path = (value.path + (_field_path(value.schema, rule.get("fieldPath", "")) or "")).removeprefix(".") or ROOT
     scalar = value.new if isinstance(value.new, str | int | float) else None
     if ratchets and "oldSelf" not in names and value.is_ratcheted():
         errors = errors.tolerated

@@ -63,7 +63,10 @@ for name in ("Quantity", "Semver"):
 @defines("quantity(string) kubernetes.Quantity", cost=scan)
 def quantity_of(text: str) -> Quantity:
     """Parse a quantity."""
-    return Quantity(quantity.parse_uncapped(_check_length(text)))
+    try:
+        return Quantity(quantity.parse_uncapped(_check_length(text)))
+    except quantity.QuantityError:
+        raise ValueError(quantity.kubernetes_error(text)) from None
 
 
 @defines("kubernetes.Quantity:asInteger() int")

@@ -69,8 +69,8 @@ for name in ORDERED:
         lambda items: all(a <= b for a, b in pairwise(_require_comparable(items))),
         first,
     )
-    define(f"list<{name}>:min() {name}", _extreme(min), first, lambda _: 1)
-    define(f"list<{name}>:max() {name}", _extreme(max), first, lambda _: 1)
+    define(f"list<{name}>:min() {name}", _extreme(min), first)
+    define(f"list<{name}>:max() {name}", _extreme(max), first)
     define(f"list<{name}>:sort() list<{name}>", lambda items: sorted_by(items, items), first)
 for name in SUMS:
     define(f"list<{name}>:sum() {name}", _sum, first)

@@ -79,13 +79,13 @@ define("-_(double) double", operator.neg)
 # -- strings, lists and maps -------------------------------------------------------------------------------------
 
 for name in ("string", "bytes"):
-    define(f"_+_({name}, {name}) {name}", operator.add, lambda one, other: scan(one + other), operator.add)
+    define(f"_+_({name}, {name}) {name}", operator.add, lambda one, other: scan(one + other))
 for name in ("string", "bytes", "list<A>", "map<A,B>"):
     define(f"size({name}) int", len)
     define(f"{name}:size() int", len)
 
 
-@defines("_+_(list<A>, list<A>) list<A>", size=operator.add)
+@defines("_+_(list<A>, list<A>) list<A>")
 def _concatenate(one: list[Any], other: list[Any]) -> list[Any]:
     spend((len(one) + len(other)) // 10)
     if isinstance(one, KeyedList):

@@ -29,7 +29,7 @@ define("string:endsWith(string) bool", str.endswith, lambda _, part: scan(part))
 define("string:lowerAscii() string", lambda text: text.encode().lower().decode(), scan)
 define("string:upperAscii() string", lambda text: text.encode().upper().decode(), scan)
 define("string:trim() string", lambda text: text.strip(SPACES), scan)
-define("string:charAt(int) string", lambda text, at: text[_offset(text, at) : at + 1], size=lambda *_: 1)
+define("string:charAt(int) string", lambda text, at: text[_offset(text, at) : at + 1])
 define("strings.quote(string) string", lambda text: f'"{text.translate(QUOTED)}"', scan)
 define("jsonpatch.escapeKey(string) string", lambda text: text.replace("~", "~0").replace("/", "~1"), scan)
 

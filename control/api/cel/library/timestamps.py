@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
@@ -31,16 +32,20 @@ UNITS = {"Hours": 3600 * SECOND, "Minutes": 60 * SECOND, "Seconds": SECOND, "Mil
 @defines("timestamp(string) timestamp")
 def timestamp(text: str) -> Timestamp:
     """Parse an RFC 3339 timestamp."""
-    seconds, nanos = times.parse_rfc3339(text[:TEXT_MAX])
+    try:
+        seconds, nanos = times.parse_rfc3339(text[:TEXT_MAX])
+    except times.TimeError:
+        raise ValueError("type conversion error from 'string' to 'google.protobuf.Timestamp'") from None
     return Timestamp(seconds * SECOND + nanos)
 
 
 @defines("duration(string) duration")
 def duration(text: str) -> Duration:
     """Parse a duration such as ``1h30m``."""
-    if len(text) > TEXT_MAX:
-        raise ValueError("type conversion error from 'string' to 'google.protobuf.Duration'")
-    return Duration(parse_duration(text))
+    if len(text) <= TEXT_MAX:
+        with suppress(ValueError):
+            return Duration(parse_duration(text))
+    raise ValueError("type conversion error from 'string' to 'google.protobuf.Duration'")
 
 
 def _seconds_text(nanos: int) -> str:
