@@ -17,6 +17,7 @@ if __name__ == "__main__":  # first, because another package of the same name ma
     run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos", "raftstore")
     gc.disable()  # imports create no garbage, and the collections would take a tenth of the start time
 
+from knarr.portable import exit_unless_linux
 from knarr.rpc.serving import add_flags, configure_logging, run
 
 POLL_S = 0.01
@@ -62,6 +63,8 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m control", description="knarr's control plane and node agent")
     commands = parser.add_subparsers(dest="component", required=True, metavar="COMPONENT")
     selected = next((word for word in arguments if word in COMPONENTS), None)
+    if selected == "kubelet":
+        exit_unless_linux("the kubelet")
     for name, summary in COMPONENTS.items():
         command = commands.add_parser(name, help=summary, description=f"{name}: {summary}")
         if name == selected:

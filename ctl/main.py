@@ -11,7 +11,7 @@ import sys
 
 from ctl.client import warm
 from ctl.client.context import Context
-from ctl.lib.parsing.cli import Group, Ignored, at_least, echo, option
+from ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
 from ctl.lib.parsing.parser import HelpRequested, UsageError, read
 
 TYPE_CHECKING = False
@@ -119,6 +119,9 @@ HOST_COMMANDS = {
 }
 # fmt: on
 """The commands that work on this host, and not as a user of the selected context's cluster."""
+PORTABLE_HOST_COMMANDS = {"example", "kustomize", "store", "completion", "options", "envtest", "test-cluster"}
+LINUX_COMMANDS = (HOST_COMMANDS - PORTABLE_HOST_COMMANDS) | {"leave", "dev"}
+"""The commands that run or manage containers on this host."""
 CLUSTER_FLAGS = {
     "context_name": "--context",
     "namespace": "--namespace",
@@ -171,7 +174,19 @@ FLAGS = (
     ),
 )
 
-ROOT = Group(
+
+class _Root(Group):
+    def find(self, name: str) -> Command | Group | None:
+        """Outside Linux, raises CtlError for ``LINUX_COMMANDS``, whose modules cannot even be imported there."""
+        if name in LINUX_COMMANDS and sys.platform != "linux":
+            from ctl.lib.errors import CtlError
+            from knarr.portable import needs_linux
+
+            raise CtlError(needs_linux(f"'ctl {name}'"))
+        return super().find(name)
+
+
+ROOT = _Root(
     "Run Kubernetes and Docker on this host, with or without root.",
     {
         **{name: location for commands in SECTIONS.values() for name, (location, _) in commands.items()},

@@ -1,17 +1,17 @@
 """Metrics in Prometheus' text format 0.0.4."""
 
-import os
 import resource
 import time
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 
+from knarr import portable
+
 DISK_BUCKETS_S = tuple(0.001 * 2**power for power in range(14))
 """etcd's histogram buckets for disk operations, 1 ms to 8 s."""
 
 _STARTED = time.time()
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class Histogram:
@@ -85,12 +85,12 @@ class Text:
     def process(self) -> None:
         """Add the standard process metrics of Prometheus client libraries."""
         usage = resource.getrusage(resource.RUSAGE_SELF)
-        with open("/proc/self/statm") as file:  # noqa: PTH123 - procfs
-            virtual, resident = (int(field) * _PAGE_BYTES for field in file.read().split()[:2])
         self.counter("process_cpu_seconds_total", "CPU time spent.", usage.ru_utime + usage.ru_stime)
-        self.gauge("process_resident_memory_bytes", "Resident memory.", resident)
-        self.gauge("process_virtual_memory_bytes", "Virtual memory.", virtual)
-        self.gauge("process_open_fds", "Open file descriptors.", len(os.listdir("/proc/self/fd")))  # noqa: PTH208
+        if measured := portable.process_usage():
+            virtual, resident, open_files = measured
+            self.gauge("process_resident_memory_bytes", "Resident memory.", resident)
+            self.gauge("process_virtual_memory_bytes", "Virtual memory.", virtual)
+            self.gauge("process_open_fds", "Open file descriptors.", open_files)
         self.gauge("process_max_fds", "Open file descriptor limit.", resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         self.gauge("process_start_time_seconds", "Start time of the process since the Unix epoch.", _STARTED)
 

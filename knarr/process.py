@@ -13,9 +13,9 @@ import signal
 import sys
 import time
 from collections.abc import Coroutine
-from pathlib import Path
 from typing import Any
 
+from knarr import portable
 from knarr.redaction import redact
 from knarr.tasks import expected_errors
 
@@ -28,11 +28,6 @@ OPEN_FILES = 1 << 20
 """The limit on open files that Docker's packages give to the daemon and so to its containers."""
 
 PACKAGE_LOGGERS = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl", "__main__")
-
-
-def boot_id() -> str:
-    """Return the random ID that the kernel generated at boot. It is unique to this host."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:
@@ -126,7 +121,7 @@ def raise_open_file_limit() -> int:
     Child processes inherit it, and so do containers without a limit of their own.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    soft = max(soft, min(hard, OPEN_FILES))
+    soft = max(soft, min(hard, OPEN_FILES, portable.OPEN_FILES_MAX))
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     return soft
 

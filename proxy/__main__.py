@@ -8,6 +8,9 @@ from runpy import run_path
 
 if __name__ == "__main__":  # first, because another installed package may shadow the imports below
     run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos", "control")
+    from knarr.portable import exit_unless_linux
+
+    exit_unless_linux("the service proxy")
 
 from knarr.rpc.serving import TLS, add_flags, configure_logging, require_root, run
 from proxy.hosts.wireguard import Key

@@ -1,8 +1,9 @@
 """Generate the core's ticks from the system clock."""
 
 import asyncio
-import time
 from collections.abc import Callable
+
+from knarr import portable
 
 IDLE_TICKS = 5
 """How many ticks are delivered together while the member is idle. It is less than any election timeout."""
@@ -46,4 +47,4 @@ class Ticker:
 
 
 def _now() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)  # also counts time while the host is suspended
+    return portable.uptime_s()  # also counts time while the host is suspended

@@ -13,21 +13,19 @@ import hashlib
 import logging
 import random
 import socket
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
-from pathlib import Path
 from typing import Any
 
 from control.api import errors, meta
 from control.api.formats import times
 from control.client.client import Client
+from knarr import portable
 from knarr.tasks import cancel_and_wait
 from protos.k8s.coordination_v1_pb2 import Lease
 
 log = logging.getLogger(__name__)
 
-BOOT, NETWORK = Path("/proc/sys/kernel/random/boot_id"), Path("/proc/self/ns/net")
 LEASE_S, RENEW_DEADLINE_S, RETRY_S = 15, 10.0, 2.0
 RENEW_AT = 0.5
 """The fraction of the deadline after which a leader renews its lease. Renewals dominate the load of an idle cluster."""
@@ -39,13 +37,13 @@ def identity_of(listen: str) -> str:
     The identity survives a restart, so a killed process reacquires its own lease immediately. Hosts often share a
     hostname and always share the loopback address, so the fingerprint covers the boot ID and the network namespace.
     """
-    fingerprint = hashlib.sha256(f"{BOOT.read_text()}{NETWORK.readlink()}".encode()).hexdigest()[:8]
+    fingerprint = hashlib.sha256(portable.network_id().encode()).hexdigest()[:8]
     return f"{socket.gethostname()}_{listen}_{fingerprint}"
 
 
 def _now() -> float:
     """Seconds since boot, including the time during which the host was suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return portable.uptime_s()
 
 
 class LeaderElector:

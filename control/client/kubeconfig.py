@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from knarr.linux import compat
+from knarr import portable
 
 EXTENSION = "knarr"
 """The name of knarr's extension. Its fields: ``grpc``, the gRPC address; ``state-dir``, the cluster's directory."""
@@ -79,19 +79,15 @@ def pem_file(path: Path, entry: Mapping[str, Any], name: str) -> Path | None:
     """
     if entry.get(f"{name}-data"):
         try:
-            return _in_memory(str(entry[f"{name}-data"]))
+            return _as_file(str(entry[f"{name}-data"]))
         except ValueError as err:
             raise ValueError(f"{name}-data is not base64: {err}") from err
     return path.parent / str(entry[name]) if entry.get(name) else None
 
 
 @cache
-def _in_memory(data: str) -> Path:
-    """Write the data to a file in the memory of this process, because TLS libraries expect files."""
+def _as_file(data: str) -> Path:
+    """Write the data to a private file of this process, because TLS libraries expect files."""
     from binascii import a2b_base64
 
-    content = a2b_base64(data)
-    descriptor = compat.memfd_create("credentials", compat.MFD_CLOEXEC)
-    with os.fdopen(descriptor, "wb", closefd=False) as file:
-        file.write(content)
-    return Path(f"/proc/self/fd/{descriptor}")
+    return Path(portable.private_file(a2b_base64(data)))

@@ -29,7 +29,7 @@ from cri_runtime.images.layers.unpack import Limits
 from cri_runtime.images.oci.digest import Digest
 from knarr.files import make_directory, replace_file
 from knarr.linux.trees import disk_usage, remove_tree
-from knarr.process import boot_id
+from knarr.portable import boot_id
 
 FORMAT = 1
 CONTEXT_LIMITS = Limits(free_bytes=1 << 42)

@@ -25,6 +25,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
 from ctl.local.upstream.download import resolve_programs
+from knarr import portable
 
 if TYPE_CHECKING:
     from control.client import Client
@@ -61,6 +62,8 @@ class Cluster:
         node_specs: Sequence[str] = (),
         kubernetes: str | Path | None = None,
     ) -> None:
+        if not portable.LINUX:
+            raise CtlError(portable.needs_linux("knarr.Cluster"))
         if machines and kubernetes:
             raise CtlError("'kubernetes' is for a cluster on one host: omit it, or omit 'machines'")
         self._kubernetes_dir, self.kubernetes_version = resolve_programs(kubernetes)

@@ -24,6 +24,7 @@ from ctl.testkit.keeper import KEEP, POLL_S, READY, STATE, STOP, WARNINGS
 from ctl.testkit.namespace import Namespace
 from ctl.testkit.options import Options, resolve_options
 from ctl.testkit.rest import TIMEOUT_S, RestClient
+from knarr import portable
 from knarr.linux.compat import spawn_session
 
 PREFIX = "knarr-test-"
@@ -109,6 +110,8 @@ class TemporaryCluster:
 
     def start(self) -> None:
         """Start the cluster unless it runs, and wait until it is ready. Raises CtlError."""
+        if self.containers and not portable.LINUX:
+            raise CtlError(portable.needs_linux("a test cluster with containers"))
         self._directory.mkdir(mode=0o711, exist_ok=True)
         status_file = self._directory / "status"
         with status_file.open("ab") as status:

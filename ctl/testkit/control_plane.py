@@ -2,7 +2,7 @@
 
 They are the store, the API server, and one process for the scheduler, the controllers and the hollow nodes. Most of
 their start time is spent on imports. So they are forks of one process, which imports their common modules while the
-certificates are created, and they import the rest in parallel.
+certificates are created, and they import the rest in parallel. Outside Linux, each is a new interpreter.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from ctl.lib.errors import CtlError
@@ -25,6 +26,7 @@ from ctl.supervisor.spec import ComponentSpec
 from ctl.testkit import hollow
 from ctl.testkit.hollow import LOOPBACK
 from ctl.testkit.options import Options
+from knarr import portable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,17 +49,22 @@ def control_plane(layout: Layout, options: Options, is_cancelled: Callable[[], b
     environment["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     with ExitStack() as stack:
         argv = [*PYTHON, "knarr.forks", *COMMON_MODULES, "." * COMMAND_LINE_BYTES]
-        forks = stack.enter_context(closing(ForkServer(argv, environment)))
-        store, peer, grpc, rest = (stack.enter_context(_reserve_address()) for _ in range(4))
+        forks = stack.enter_context(closing(ForkServer(argv, environment))) if portable.HAS_FORK_SERVER else None
+        reservations = stack.enter_context(ExitStack())
+        store, peer, grpc, rest = (reservations.enter_context(_reserve_address()) for _ in range(4))
         create_state(layout, options, hollow.settings(options.nodes))
         (layout.state_dir / hollow.STORE_URL).write_text(f"https://{store}")
-        forks.read_ready()
+        if forks:
+            forks.read_ready()
+        if not portable.CAN_RESERVE_PORTS:
+            reservations.close()
         commands = {
             "apiserver": _apiserver(layout, store, grpc, rest),
             "store": _store(layout, store, peer),
             "controllers": _controllers(layout, grpc, options),
         }
-        pids = {name: stack.enter_context(_run(forks, layout, name, argv)) for name, argv in commands.items()}
+        run = partial(_fork, forks) if forks else partial(_spawn, environment)
+        pids = {name: stack.enter_context(run(layout, name, argv)) for name, argv in commands.items()}
         _write_configs(layout, grpc, rest)
         wait_for_nodes(layout, pids, options, is_cancelled)
         yield
@@ -119,7 +126,7 @@ def _controllers(layout: Layout, server: str, options: Options) -> list[str]:
 
 
 @contextmanager
-def _run(forks: ForkServer, layout: Layout, name: str, argv: list[str]) -> Iterator[int]:
+def _fork(forks: ForkServer, layout: Layout, name: str, argv: list[str]) -> Iterator[int]:
     """Run a module during the block, and yield its pid. It is killed afterwards, since its data is discarded."""
     unsupervised = {"pid_file": "", "address": "", "probe": "", "tls": (), "needs": ()}
     fields = {"name": name, "argv": [*PYTHON, *argv], "env": forks.env, "log": str(layout.log(name))}
@@ -131,6 +138,18 @@ def _run(forks: ForkServer, layout: Layout, name: str, argv: list[str]) -> Itera
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)  # no other process gets the pid before it is reaped
         forks.reap(pid)
+
+
+@contextmanager
+def _spawn(environment: dict[str, str], layout: Layout, name: str, argv: list[str]) -> Iterator[int]:
+    """As :func:`_fork`, in a new interpreter."""
+    from subprocess import Popen
+
+    with layout.log(name).open("ab") as log, Popen([*PYTHON, *argv], stdout=log, stderr=log, env=environment) as child:
+        try:
+            yield child.pid
+        finally:
+            child.kill()
 
 
 def create_state(layout: Layout, options: Options, settings: Settings) -> None:
@@ -182,15 +201,11 @@ def _wait_until_ready(layout: Layout, pids: dict[str, int], nodes: int, is_cance
             if sum(map(_is_ready, api.request("GET", "/api/v1/nodes")["items"])) == nodes:
                 return
         for name, pid in pids.items():
-            if _has_exited(pid):
+            if portable.has_exited(pid):
                 raise CtlError(f"{name} has exited:\n{log_tail(layout, name)}")
         if time.monotonic() > deadline:
             raise CtlError(f"the cluster is not ready after {START_TIMEOUT_S:g}s:\n{log_tail(layout, 'apiserver')}")
         time.sleep(POLL_S)
-
-
-def _has_exited(pid: int) -> bool:
-    return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("Z")
 
 
 def _is_ready(node: dict[str, Any]) -> bool:

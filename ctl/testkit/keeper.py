@@ -31,6 +31,7 @@ from ctl.testkit.rest import RestClient
 from ctl.testkit.snapshots.metadata import read_metadata
 from ctl.testkit.snapshots.readiness import wait_for
 from ctl.testkit.snapshots.verify import verify_snapshot
+from knarr import portable
 
 READY, STOP, KEEP = "ready", "stop", "keep"
 STATE = "state"
@@ -74,10 +75,7 @@ def main(directory: Path, owner: int, options: Options, images: str) -> None:
         except (CtlError, OSError) as err:
             status.write(str(err))
         status.close()
-        from ctl.local.host.processes import identify  # imported late, so that the start does not wait for asyncio
-
-        process = identify(owner)
-        while ((process and process.alive()) or (directory / KEEP).exists()) and not is_stopped():
+        while (not portable.has_exited(owner) or (directory / KEEP).exists()) and not is_stopped():
             time.sleep(POLL_S)
     shutil.rmtree(directory)
 

@@ -12,7 +12,7 @@ from ctl.lib.parsing import cli
 from ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
 from ctl.local.state.layout import Layout
 from knarr.engine_access import key_file, proof_of
-from knarr.process import boot_id
+from knarr.portable import LINUX, boot_id
 from protos.knarr.cluster_pb2 import OpenPageResponse
 
 
@@ -37,7 +37,8 @@ async def ui(
         from ctl.ui.live import show
 
         return run_in_loop(context, lambda client: show(client, namespace, lambda: _published_addresses(layout)))
-    opens = not no_browser and has_desktop(os.environ, os.geteuid())
+    # A link on a browser's command line is valid only for this user, whom only Linux's socket table identifies.
+    opens = LINUX and not no_browser and has_desktop(os.environ, os.geteuid())
     if client.is_http:
         return run_in_loop(context, lambda _: _serve(context, layout, namespace, opens))
     response = await client.open_page(os.geteuid() if opens else None)

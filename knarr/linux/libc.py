@@ -3,6 +3,7 @@ its object."""
 
 import ctypes
 import os
+import sys
 from ctypes import c_char_p, c_int, c_long, c_ulong, c_void_p
 
 from knarr.linux.syscalls import number_of
@@ -18,9 +19,9 @@ for _name, _types in {
     "sethostname": (c_char_p, c_ulong),
     "prctl": (c_int, c_ulong, c_ulong, c_ulong, c_ulong),
 }.items():
-    _function = getattr(_libc, _name)
-    _function.restype = c_int
-    _function.argtypes = _types
+    if _function := getattr(_libc, _name, None):  # portable code imports modules that import this one
+        _function.restype = c_int
+        _function.argtypes = _types
 
 _ARGUMENTS = 6
 """The most arguments that a system call can have."""
@@ -46,5 +47,7 @@ def libc(name: str, *args: object, subject: str | int | None = None) -> int:
 def syscall(name: str, *args: object, subject: str | int | None = None) -> int:
     """Make a system call by number. Arguments are integers, bytes, None, and what ctypes.byref returns. Raises
     OSError."""
+    if sys.platform != "linux":  # the number would select another call
+        raise OSError(f"{name} needs Linux")
     unused = [0] * (_ARGUMENTS - len(args))
     return check(_libc.syscall(number_of(name, _MACHINE), *args, *unused), name, subject)

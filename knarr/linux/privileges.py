@@ -4,6 +4,7 @@
 """
 
 import os
+import sys
 
 ALL_IDS = 2**32 - 1
 
@@ -35,7 +36,7 @@ def _count(id_map: str) -> int:
 
 def read_privileges() -> Privileges:
     """Read the privileges in this process's user namespace. Without user namespaces they are unrestricted."""
-    if not os.path.exists("/proc/self/uid_map"):
+    if sys.platform != "linux" or not os.path.exists("/proc/self/uid_map"):
         return Privileges(f"0 0 {ALL_IDS}", f"0 0 {ALL_IDS}", "allow")
     texts = []
     for name in ("uid_map", "gid_map", "setgroups"):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import _socket  # not socket, whose enumerations take longer to load than a call takes
 import time
 
+from knarr.portable import keepalive_options
 from knarr.rpc.headers import read_fields, write_fields
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.core import Core, Events, Stream
@@ -57,9 +58,8 @@ def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any
     remote = _connect_to(host, port, timeout_s)
     remote.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
     remote.setsockopt(_socket.SOL_SOCKET, _socket.SO_KEEPALIVE, 1)
-    remote.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_KEEPIDLE, KEEPALIVE_INTERVAL_S)
-    remote.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_KEEPINTVL, KEEPALIVE_PROBE_INTERVAL_S)
-    remote.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+    for option, value in keepalive_options(KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBE_INTERVAL_S, KEEPALIVE_PROBES).items():
+        remote.setsockopt(_socket.IPPROTO_TCP, option, value)
     return tls.wrap_socket(remote, server_hostname=host) if tls is not None else remote  # type: ignore[arg-type]
 
 

@@ -8,12 +8,13 @@ import asyncio
 import fcntl
 import logging
 import os
-import select
 import struct
 import termios
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
+
+from knarr import portable
 
 if TYPE_CHECKING:
     from asyncio.trsock import TransportSocket
@@ -67,15 +68,15 @@ class LosslessProtocol(asyncio.StreamReaderProtocol):
         self._input._transport, self._input._paused = None, False  # type: ignore[attr-defined]
         if self._plain_socket is not None:
             with suppress(OSError):
-                size = _queued_bytes(self._plain_socket, termios.FIONREAD)
+                size = _unread_bytes(self._plain_socket)
                 while size > 0 and (data := os.read(self._plain_socket.fileno(), size)):
                     self._input.feed_data(data)
                     size -= len(data)
         super().connection_lost(None)
 
 
-def _queued_bytes(sock: "TransportSocket | None", queue: int) -> int:
-    return int(struct.unpack("i", fcntl.ioctl(sock.fileno(), queue, bytes(4)))[0]) if _is_open(sock) else 0
+def _unread_bytes(sock: "TransportSocket") -> int:
+    return int(struct.unpack("i", fcntl.ioctl(sock.fileno(), termios.FIONREAD, bytes(4)))[0]) if _is_open(sock) else 0
 
 
 def _is_open(sock: "TransportSocket | None") -> "TypeGuard[TransportSocket]":
@@ -83,11 +84,7 @@ def _is_open(sock: "TransportSocket | None") -> "TypeGuard[TransportSocket]":
 
 
 def _has_peer_closed(sock: "TransportSocket | None") -> bool:
-    if not _is_open(sock):
-        return True
-    poll = select.poll()
-    poll.register(sock.fileno(), select.POLLRDHUP)
-    return bool(poll.poll(0))
+    return not _is_open(sock) or portable.has_peer_closed(sock.fileno())
 
 
 def is_writable(writer: asyncio.StreamWriter) -> bool:
@@ -109,7 +106,7 @@ async def flush(sock: "TransportSocket | None") -> None:
     """Wait until the peer's host has received all that was written to a transport's TCP socket, or the peer has closed.
     If the socket is closed earlier, the next byte from the peer makes the kernel discard the rest."""
     delay, longest = FLUSH_POLL_S
-    while not _has_peer_closed(sock) and _queued_bytes(sock, termios.TIOCOUTQ):
+    while sock and not _has_peer_closed(sock) and portable.unsent_bytes(sock):
         await asyncio.sleep(delay)
         delay = min(2 * delay, longest)
 

@@ -4,8 +4,8 @@ import os
 from pathlib import Path
 from typing import Protocol
 
+from knarr import portable
 from knarr.files import remove_durably, sync_directory
-from knarr.linux import compat
 
 
 class File(Protocol):
@@ -69,18 +69,18 @@ class _OSFile:
             self._filled = min(end + _FILL_BYTES, self._reserved)
             data += bytes(self._filled - end)
         # RWF_DSYNC replaces a separate fdatasync: after every system call this thread waits for the interpreter lock.
-        written = compat.pwrite_durably(self._fd, data, offset)
+        written = portable.pwrite_durably(self._fd, data, offset)
         while written < len(data):
             rest = memoryview(data)[written:]
-            written += compat.pwrite_durably(self._fd, rest, offset + written)
+            written += portable.pwrite_durably(self._fd, rest, offset + written)
 
     def sync(self) -> None:
-        os.fdatasync(self._fd)
+        portable.sync_data(self._fd)
 
     def resize(self, used_bytes: int, size_bytes: int) -> None:
         os.ftruncate(self._fd, used_bytes)
         if size_bytes > used_bytes:
-            os.posix_fallocate(self._fd, used_bytes, size_bytes - used_bytes)
+            portable.extend_file(self._fd, used_bytes, size_bytes)
         self._filled, self._reserved = used_bytes, size_bytes
 
     def close(self) -> None:

@@ -40,7 +40,7 @@ from control.apiserver.store.feed import DEFINITIONS
 from control.apiserver.ui.server import WebUI
 from control.client.http.discovery import resources_in
 from knarr.offload import compute
-from knarr.process import boot_id
+from knarr.portable import boot_id
 from knarr.release import VERSION
 from knarr.rpc.http2.call import keeps_requests
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from socket import IPPROTO_TCP, SO_KEEPALIVE, SOL_SOCKET, TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL
+from socket import IPPROTO_TCP, SO_KEEPALIVE, SOL_SOCKET
 from typing import Any
 
 import aiohttp
@@ -14,10 +14,11 @@ from control.api.errors import ApiError, InternalError
 from control.client.http.login import Credentials, Login
 from control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
 from control.client.http.proxy import Proxy, proxy_for, route_error
+from knarr import portable
 
 CHECK_S = 60.0
 """How often the client certificate file is checked for changes, in seconds."""
-KEEPALIVE = {TCP_KEEPIDLE: 15, TCP_KEEPINTVL: 5, TCP_KEEPCNT: 6}
+KEEPALIVE = portable.keepalive_options(idle_s=15, interval_s=5, probes=6)
 PROXY_ERRORS = (ProxyError, ProxyConnectionError, ProxyTimeoutError)
 
 

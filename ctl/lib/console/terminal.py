@@ -119,6 +119,10 @@ async def read_input(fd: int = 0) -> AsyncIterator[bytes]:
 async def _readable(fd: int) -> None:
     import asyncio
 
+    from knarr.portable import can_poll
+
+    if not can_poll(fd):
+        return
     loop = asyncio.get_running_loop()
     ready: asyncio.Future[None] = loop.create_future()
     try:

@@ -34,6 +34,7 @@ from ctl.local.upstream.binaries import (
     check_directory,
     require_supported,
 )
+from knarr import portable
 from knarr.files import replacing, sync_directory
 from knarr.http_proxy import open_url, proxy_of, split_login
 from knarr.linux.architecture import architecture
@@ -51,6 +52,8 @@ def resolve_binaries(value: str) -> Binaries:
 
     A minor version means its newest cached release, so only its first use needs the network.
     """
+    if not portable.LINUX:
+        raise CtlError(portable.needs_linux("Kubernetes' own control plane"))
     if not value:
         raise CtlError(f"--kubernetes takes a version such as 1.33, or {DIRECTORY_FORM}")
     match = _REQUESTED_VERSION.fullmatch(value.strip())

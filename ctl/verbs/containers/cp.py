@@ -15,7 +15,8 @@ from ctl.client.objects.pods import container_of, resolve_pod
 from ctl.lib.console.streams import exec_with_files
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from knarr.linux.archives import BadArchive, unpack_into
+from knarr import portable
+from knarr.linux.archives import BadArchive, unpack_files, unpack_into
 from protos.k8s import core_v1_pb2 as core
 
 NOT_FOUND = (126, 127)
@@ -102,7 +103,11 @@ async def _download(files: _Container, path: str, target: Path) -> None:
     with tempfile.TemporaryFile() as archive, tempfile.TemporaryDirectory() as directory:
         await files.tar("cf", "-", "-C", str(remote.parent), remote.name or ".", sink=archive)
         try:
-            unpack_into(Path(directory), archive)
+            if portable.LINUX:
+                unpack_into(Path(directory), archive)
+            else:
+                for name in unpack_files(Path(directory), archive):
+                    cli.echo(f"warning: skipping {name}: links and devices are copied only on Linux", err=True)
         except (BadArchive, OSError) as err:
             raise CtlError(str(err)) from err
         downloaded = Path(directory, remote.name)

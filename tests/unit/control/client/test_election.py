@@ -1,7 +1,6 @@
 """Leader election: one candidate leads, and a leader that has lost its lease stops acting."""
 
 import asyncio
-from pathlib import Path
 
 import pytest
 from support.waiting import until_async
@@ -59,5 +58,5 @@ async def test_a_leader_past_its_renew_deadline_cannot_write(client: Client, mon
 def test_the_identity_survives_a_restart_but_differs_between_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     identity = election.identity_of("127.0.0.1:1")
     assert identity == election.identity_of("127.0.0.1:1") != election.identity_of("127.0.0.1:2")
-    monkeypatch.setattr(election, "NETWORK", Path("/proc/self/ns/mnt"))  # stands for another network namespace
+    monkeypatch.setattr("os.readlink", lambda _: "net:[1]")  # another network namespace
     assert election.identity_of("127.0.0.1:1") != identity
