@@ -15,7 +15,7 @@ from pathlib import Path
 from ctl.admin.snapshot import save_to
 from ctl.lab.cluster import Cluster
 from ctl.lib.errors import CtlError
-from ctl.local.backup import archive, volume_archives
+from ctl.local.backup import archive
 from ctl.local.backup.checksums import record_files
 from ctl.local.backup.images import check_images, share_images
 from ctl.local.backup.scratch import partial_directory
@@ -61,6 +61,8 @@ def _node_ports(api: RestClient) -> list[int]:
 
 def _save_with_containers(layout: Layout, directory: Path, ready: list[str], resume: bool) -> list[str]:
     """Save objects, images and volumes. Returns the names of the volumes."""
+    from ctl.local.backup import volume_archives  # needs Linux
+
     cluster, settings, api = Cluster(state_dir=layout.state_dir), read_settings(layout), RestClient(layout)
     cluster.ctl("backup", "create", str(directory / BACKUP))
     for node in reversed(nodes(settings)):  # the first node builds, so its names take precedence

@@ -16,7 +16,6 @@ from ctl.lib.console.streams import exec_with_files
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from knarr import portable
-from knarr.linux.archives import BadArchive, unpack_files, unpack_into
 from protos.k8s import core_v1_pb2 as core
 
 NOT_FOUND = (126, 127)
@@ -102,14 +101,7 @@ async def _download(files: _Container, path: str, target: Path) -> None:
     remote = PurePosixPath(path)
     with tempfile.TemporaryFile() as archive, tempfile.TemporaryDirectory() as directory:
         await files.tar("cf", "-", "-C", str(remote.parent), remote.name or ".", sink=archive)
-        try:
-            if portable.LINUX:
-                unpack_into(Path(directory), archive)
-            else:
-                for name in unpack_files(Path(directory), archive):
-                    cli.echo(f"warning: skipping {name}: links and devices are copied only on Linux", err=True)
-        except (BadArchive, OSError) as err:
-            raise CtlError(str(err)) from err
+        (_unpack_all if portable.LINUX else unpack_files)(Path(directory), archive)
         downloaded = Path(directory, remote.name)
         try:
             if downloaded.is_dir() and not downloaded.is_symlink():
@@ -118,6 +110,38 @@ async def _download(files: _Container, path: str, target: Path) -> None:
                 shutil.copy2(downloaded, target, follow_symlinks=False)
         except (OSError, shutil.Error) as err:
             raise CtlError(f"cannot write {target}: {err}") from err
+
+
+def _unpack_all(directory: Path, archive: BinaryIO) -> None:
+    from knarr.linux.archives import BadArchive, unpack_into
+
+    try:
+        unpack_into(directory, archive)
+    except (BadArchive, OSError) as err:
+        raise CtlError(str(err)) from err
+
+
+def unpack_files(directory: Path, archive: BinaryIO) -> None:
+    """Unpack only files and directories into an empty directory. Raises CtlError.
+
+    Without links no path can lead out of it, so this does not need Linux's openat2.
+    """
+    archive.seek(0)
+    try:
+        with tarfile.open(fileobj=archive) as tar:
+            for entry in tar:
+                if ".." in entry.name.split("/"):
+                    raise CtlError(f"archive entry {entry.name} escapes the destination directory")
+                path = directory / entry.name.lstrip("/")
+                (path if entry.isdir() else path.parent).mkdir(parents=True, exist_ok=True)
+                if entry.isreg() and (content := tar.extractfile(entry)):
+                    with path.open("wb") as file:
+                        shutil.copyfileobj(content, file)
+                    path.chmod(entry.mode & 0o777)
+                elif not entry.isdir():
+                    cli.echo(f"warning: skipping {entry.name}: links and devices are copied only on Linux", err=True)
+    except (tarfile.TarError, OSError) as err:
+        raise CtlError(f"cannot unpack the archive: {err}") from err
 
 
 async def _upload(files: _Container, source: str, path: str, flags: Sequence[str]) -> None:
