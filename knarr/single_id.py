@@ -18,7 +18,7 @@ LINE_MAX = 1000
 
 _CHANGE = r"chown|chgrp|ownership|set(res|re|e)?[ug]id|(set|init)groups|switching to|set (groups|user|group id)"
 _ERROR = r"invalid argument|not permitted|EINVAL|EPERM"
-_OWNER = r"wrong ownership|(must|should) be owned by|is owned by [ug]id \d+, should be|able to restore old"
+_OWNER = r"wrong ownership|(must|should)( not)? be owned by|is owned by [ug]id \d+, should be|able to restore old"
 _FAILURE = re.compile(rf"^(?=.*({_CHANGE}))(?=.*({_ERROR}))|{_OWNER}", re.IGNORECASE)
 
 

@@ -17,9 +17,11 @@ GETEVENTMSG, GETREGSET, SETREGSET, GETSIGMASK, SETSIGMASK = 0x4201, 0x4204, 0x42
 GET_SYSCALL_INFO = 0x420E
 O_TRACESYSGOOD, O_TRACEEXEC = 0x1, 0x10
 EVENT_EXEC, EVENT_STOP = 4, 128
+O_CHILDREN, EVENTS_OF_CHILDREN = 0x2 | 0x4 | 0x8, (1, 2, 3)
+"""The options and the events for fork(2), vfork(2) and clone(2)."""
 SYSCALL_STOP = 0x85
 """The stop signal at the entry and the exit of a system call: SIGTRAP, with the bit of O_TRACESYSGOOD."""
-ENTRY, EXIT = 1, 2
+ENTRY = 1
 NT_PRSTATUS = 1
 
 MACHINE = os.uname().machine
@@ -28,6 +30,7 @@ ARCHITECTURE = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}.get(MACHINE)
 LAYOUTS = {"x86_64": (27, 10, 14, 16, 2), "aarch64": (34, 8, 0, 32, 4)}
 """The number of registers; the indexes of those with a call's number, its first argument and the program counter; and
 the length of the instruction that makes a call."""
+RESULT_REGISTERS = {"x86_64": 10, "aarch64": 0}
 
 
 def request(kind: int, tid: int, data: int = 0) -> None:
@@ -42,13 +45,23 @@ def _query(kind: int, tid: int, layout: str) -> tuple[int, ...]:
 
 
 def event_message(tid: int) -> int:
-    """At EVENT_EXEC: the thread's former ID. Raises OSError."""
+    """At EVENT_EXEC: the thread's former ID. At EVENTS_OF_CHILDREN: that of the child. Raises OSError."""
     return int(_query(GETEVENTMSG, tid, "<Q")[0])
 
 
-def syscall_info(tid: int) -> tuple[int, ...]:
-    """(ENTRY, EXIT or 0 at another stop; architecture; program counter; at EXIT the call's result). Raises OSError."""
-    return _query(GET_SYSCALL_INFO, tid, "<B3xIQ8xq")
+class SyscallStop:
+    """The call at which a thread has stopped: ``number`` and three ``args`` at its entry, ``result`` at its exit."""
+
+    def __init__(self, tid: int) -> None:
+        """Raises OSError."""
+        kind, self.architecture, self.counter, value, *self.args = _query(GET_SYSCALL_INFO, tid, "<B3xIQ8xq3Q")
+        self.is_entry = kind == ENTRY
+        self.number = self.result = value
+
+
+def name_of(number: int, names: "Sequence[str]") -> "str | None":
+    """The one of these calls that has this number, if any."""
+    return next((name for name in names if number_of(name, MACHINE) == number), None)
 
 
 def _transfer_registers(kind: int, tid: int, values: "Sequence[int]") -> list[int]:
@@ -56,6 +69,13 @@ def _transfer_registers(kind: int, tid: int, values: "Sequence[int]") -> list[in
     vector = (ctypes.c_uint64 * 2)(ctypes.addressof(registers), ctypes.sizeof(registers))
     syscall("ptrace", kind, tid, NT_PRSTATUS, ctypes.byref(vector), subject=tid)
     return list(registers)
+
+
+def set_result(tid: int, result: int) -> None:
+    """At the exit of a call, replace what it returns. Raises OSError."""
+    registers = _transfer_registers(GETREGSET, tid, ())
+    registers[RESULT_REGISTERS[MACHINE]] = result
+    _transfer_registers(SETREGSET, tid, registers)
 
 
 def set_up_call(tid: int, name: str, argument: int) -> tuple[list[int], int]:

@@ -8,6 +8,7 @@ NEW_LISTENER = 8
 RECV, SEND = 0xC0502100, 0xC0182101
 FLAG_CONTINUE = 1
 NOTIFICATION = struct.Struct("<QI4xiI8x6Q")
+RESPONSE = struct.Struct("<QqiI")
 
 
 class Notification:
@@ -20,6 +21,10 @@ class Notification:
         self._listener = listener
         self._id, self.tid, self.number, self.architecture, *self.args = NOTIFICATION.unpack(data)
 
-    def respond(self, is_faked: bool) -> None:
-        """Let the call return 0 without any effect, or else let the kernel execute it. Raises OSError."""
-        fcntl.ioctl(self._listener, SEND, struct.pack("<QqiI", self._id, 0, 0, 0 if is_faked else FLAG_CONTINUE))
+    def respond(self, error: int = 0) -> None:
+        """Let the call return 0, or fail with this errno, without any effect. Raises OSError."""
+        fcntl.ioctl(self._listener, SEND, RESPONSE.pack(self._id, 0, -error, 0))
+
+    def execute(self) -> None:
+        """Let the kernel execute the call. Raises OSError."""
+        fcntl.ioctl(self._listener, SEND, RESPONSE.pack(self._id, 0, 0, FLAG_CONTINUE))

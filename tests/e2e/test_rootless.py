@@ -22,6 +22,7 @@ from support.waiting import until
 from versions.__main__ import NO_SOURCE
 from versions.interpreters import debian_root
 
+from cri_runtime.shim.id_tracee import CALLS_MAX
 from ctl.local.host.processes import identify
 
 HERE = "here"
@@ -258,6 +259,20 @@ def test_with_one_id_programs_change_their_user_as_with_subordinate_ids(many: Us
     dockerfile = f"FROM python:host\nRUN {json.dumps(python)}"
     result = one.run("ctl", "image", "build", "-", input=dockerfile)
     assert expected in result.stdout + result.stderr and "root owns all files" in result.stdout + result.stderr
+
+
+def test_with_one_id_generated_set_id_calls_have_the_kernels_results(many: User, one: User) -> None:
+    program = (Path(__file__).parents[1] / "support/set_id_sequences.py").read_text()
+    run = ("container", "run", "--rm", "python:host", "python3", "-c", program)
+    expected = many.ctl(*run).splitlines()
+    assert len(expected) > 1000 and any("EPERM" in line for line in expected)
+    assert one.ctl(*run).splitlines() == expected
+
+
+def test_with_one_id_a_program_that_is_no_longer_followed_can_still_change_its_user(one: User) -> None:
+    program = f"import os; os.seteuid(5); [os.getppid() for _ in range({CALLS_MAX})]; print(os.geteuid())"
+    program += "; os.seteuid(0); os.setuid(6); print(os.getuid(), os.stat('/').st_uid)"
+    assert one.ctl("container", "run", "--rm", "python:host", "python3", "-c", program) == "0\n6 6\n"
 
 
 @pytest.mark.parametrize("tool", ["gosu 999:998", "setpriv --reuid 999 --regid 998 --clear-groups --bounding-set=-all"])

@@ -7,7 +7,6 @@ import pytest
 from cri_runtime.images.oci.manifest import ImageConfig
 from cri_runtime.pod import spec
 from cri_runtime.pod.users import User
-from cri_runtime.shim.id_emulation import permanent_id
 from protos.cri import runtime_pb2 as cri
 
 DEFAULT = cri.SecurityProfile(profile_type=cri.SecurityProfile.RuntimeDefault)
@@ -38,11 +37,3 @@ def test_a_users_profile_is_not_extended(tmp_path: Path) -> None:
     profile = cri.SecurityProfile(profile_type=cri.SecurityProfile.Localhost, localhost_ref=f"{tmp_path}/profile.json")
     emulated = process(True, seccomp=profile)
     assert emulated["seccomp"] == process(False, seccomp=profile)["seccomp"] and not emulated["id_filters"]["notified"]
-
-
-@pytest.mark.parametrize(
-    ("args", "expected"),
-    [([9], 9), ([9, 9, 9], 9), ([2**64 - 1, 9, 2**32 - 1], None), ([9, 9, 0], None), ([2**32 - 1] * 2, None)],
-)
-def test_a_change_is_permanent_if_it_sets_all_ids(args: list[int], expected: int | None) -> None:
-    assert permanent_id(args) == expected
