@@ -1,8 +1,8 @@
 """Pods waiting for a node: highest priority first, then oldest. Pure: the clock is an argument.
 
-A pod for which no node fits is *unschedulable* until a relevant change (``wake``), and at least for its back-off: 1 s,
-doubling up to 10 s, as in Kubernetes' scheduler. It is also retried after ``RETRY_AFTER_S``, in case a change was not
-recognized as relevant.
+A pod for which no node fits is *unschedulable* until a relevant change (``wake``). After an error, or after its first
+few attempts, it also waits for its back-off: 1 s, doubling up to 10 s. It is retried after ``RETRY_AFTER_S`` in any
+case, since a change may not be recognized as relevant.
 """
 
 import heapq
@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 BACKOFF_INITIAL_S = 1.0
 BACKOFF_MAX_S = 10.0
 RETRY_AFTER_S = 300.0
+IMMEDIATE_RETRIES = 3
+"""How many retries have no back-off. A new node becomes usable in several steps, and each of them causes a retry."""
 
 
 @dataclass
@@ -82,7 +84,8 @@ class Queue:
         self._in_flight.discard(key)
         entry.attempts += 1
         entry.refused_by = frozenset(refused_by)
-        entry.ready_at = now + min(BACKOFF_INITIAL_S * 2 ** (entry.attempts - 1), BACKOFF_MAX_S)
+        failures = entry.attempts - (IMMEDIATE_RETRIES if entry.refused_by else 0)
+        entry.ready_at = now + (min(BACKOFF_INITIAL_S * 2 ** (failures - 1), BACKOFF_MAX_S) if failures > 0 else 0)
         missed = self._missed.pop(key, set())
         if _is_relevant(missed, entry.refused_by):
             self._schedule(entry, entry.ready_at)

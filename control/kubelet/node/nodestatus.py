@@ -21,6 +21,7 @@ from control.kubelet.cri.podnetwork import PodNetwork
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 from control.kubelet.decisions.hugepages import PREFIX
 from control.kubelet.node.machine import Machine
+from knarr.clock import until_tick
 from knarr.linux.privileges import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -39,6 +40,8 @@ LEASE_S = 40
 HEARTBEAT_S = 10.0
 STATUS_EVERY_S = 300.0
 RETRY_S = 1.0
+POD_CIDR_POLL_S = 0.03
+"""The first pause of a new node until it checks for its pod CIDR, which the control plane is about to allocate."""
 RUNTIME_GRACE_S = 30.0
 """How long the runtime may be unreachable before the node is reported as not ready, seconds.
 
@@ -272,13 +275,13 @@ class NodeReporter:
             wait_s = HEARTBEAT_S
             try:
                 await self._report()
-                if not self._runtime_cidr and self.now() - self._registered_at < HEARTBEAT_S:
-                    wait_s = RETRY_S  # the control plane is about to allocate the new node's pod CIDR
+                if not self._runtime_cidr and (age_s := self.now() - self._registered_at) < HEARTBEAT_S:
+                    wait_s = min(max(age_s / 2, POD_CIDR_POLL_S), RETRY_S)
             except errors.ApiError as err:
                 log.info("cannot report node status", extra={"node": self.identity.name, "cause": err.message})
                 self.node, wait_s = None, RETRY_S
             try:
-                async with asyncio.timeout(wait_s):
+                async with asyncio.timeout(until_tick(wait_s)):
                     await self._changed.wait()
             except TimeoutError:
                 pass
@@ -386,7 +389,7 @@ class NodeReporter:
             except (errors.ApiError, TimeoutError) as err:
                 log.info("cannot renew node lease", extra={"node": self.identity.name, "cause": str(err)})
                 wait_s = RETRY_S
-            await asyncio.sleep(wait_s)
+            await asyncio.sleep(until_tick(wait_s))
 
     async def _renew(self) -> None:
         """Renew the lease from the last written version. Read it only if another client has written it since."""

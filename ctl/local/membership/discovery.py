@@ -150,7 +150,7 @@ def certificate(
     """A certificate for a node's key, in PEM. Waits until it is signed. Raises LocalClusterError."""
     request = nodecertificates.request_for(node, signer, key, hosts)
     api.call("POST", REQUESTS, to_json(request))
-    deadline = time.monotonic() + SIGNING_S
+    deadline, pause_s = time.monotonic() + SIGNING_S, 0.01
     while time.monotonic() < deadline:
         request = from_json(api.call("GET", f"{REQUESTS}/{request.metadata.name}"), unknown=[])
         if request.status.certificate:
@@ -158,7 +158,8 @@ def certificate(
             return certificate
         if reason := nodecertificates.failure_reason(request):
             raise LocalClusterError(f"the cluster refused to issue a certificate for this node: {reason}")
-        time.sleep(0.2)
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, 0.2)
     raise LocalClusterError(
         f"no certificate was signed within {SIGNING_S:.0f} s: is the cluster's controller manager running?"
     )

@@ -30,9 +30,13 @@ def test_unschedulable_pod_waits_for_a_relevant_change_and_its_backoff() -> None
     assert keys(queue, 100.0) == ["p"]
 
 
-def test_back_off_doubles_to_ten_seconds() -> None:
+def test_back_off_begins_after_three_retries_and_doubles_to_ten_seconds() -> None:
     queue, now, waits = Queue(), 0.0, []
     queue.add("p", 0, now)
+    for _ in range(3):
+        assert keys(queue, now) == ["p"]
+        queue.rest("p", {"NodeReady"}, now)
+        queue.wake(["NodeReady"], now)
     for _ in range(6):
         assert keys(queue, now) == ["p"]
         queue.rest("p", {"NodeResourcesFit"}, now)
@@ -50,8 +54,17 @@ def test_change_during_a_scheduling_attempt_is_not_lost() -> None:
     queue.pop(0.0)
     queue.wake(["NodeResourcesFit"], 0.5)
     queue.rest("p", {"NodeResourcesFit"}, 1.0)
-    assert queue.next_at() == 2.0
-    assert keys(queue, 2.0) == ["p"]
+    assert keys(queue, 1.0) == ["p"]
+
+
+def test_an_error_is_not_retried_at_once() -> None:
+    queue = Queue()
+    queue.add("p", 0, 0.0)
+    queue.pop(0.0)
+    queue.rest("p", (), 0.0)
+    queue.wake(["*"], 0.0)
+    assert keys(queue, 0.9) == []
+    assert keys(queue, 1.0) == ["p"]
 
 
 def test_every_pod_is_eventually_retried() -> None:
