@@ -2,6 +2,7 @@
 
 ``python -P -m knarr.forks MODULE... PADDING`` imports the modules, and then serves requests on its standard input, a
 socket of type SOCK_SEQPACKET. Forked programs share the memory of the modules, and start without loading them.
+A request can import more modules, so the first programs need not wait for the modules of the others.
 
 A program runs like a new interpreter with the same command line: in its own session, with its output in its log.
 ``PADDING`` is an argument at least as long as the longest command line. The kernel reads a process's arguments from
@@ -16,7 +17,7 @@ import os
 import runpy
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -31,19 +32,18 @@ def main(modules: Sequence[str]) -> list[str]:
     Exits when the client disconnects, or when a module's file has changed, so that new processes run the new code.
     """
     connection = socket.socket(fileno=os.dup(0))
-    gc.disable()  # imports create many objects, but almost no garbage
-    for module in modules:
-        importlib.import_module(module)
-    files = module_mtimes()
+    files = module_mtimes() + _load(modules)
     _set_cmdline(sys.orig_argv[:4])
-    gc.freeze()  # later collections would write to shared memory
-    gc.enable()
     with suppress(OSError):  # the client has disconnected
         connection.send(b"{}")
         while request := connection.recv(REQUEST_BYTES_MAX):
             message = json.loads(request)
             if "reap" in message:
                 connection.send(json.dumps({"status": os.waitpid(message["reap"], 0)[1]}).encode())
+                continue
+            if "load" in message:
+                files += _load(message["load"])
+                connection.send(b"{}")
                 continue
             if has_changed(files):
                 break
@@ -61,13 +61,28 @@ def main(modules: Sequence[str]) -> list[str]:
     os._exit(0)
 
 
-def module_mtimes() -> list[tuple[bytes, int]]:
-    """Return the files of all imported modules with their modification times.
+def _load(modules: Sequence[str]) -> list[tuple[bytes, int]]:
+    """Import the modules, and return the :func:`module_mtimes` of those that are new."""
+    if all(module in sys.modules for module in modules):
+        return []
+    known = {*sys.modules}
+    gc.disable()  # imports create many objects, but almost no garbage
+    for module in modules:
+        importlib.import_module(module)
+    files = module_mtimes(known)
+    gc.freeze()  # later collections would write to shared memory
+    gc.enable()
+    return files
+
+
+def module_mtimes(excluded: Collection[str] = ()) -> list[tuple[bytes, int]]:
+    """Return the files of all imported modules, except the ``excluded`` ones, with their modification times.
 
     The names are copies. Accessing the modules before each fork would update their reference counts and so unshare
     their memory: 6 MiB per process.
     """
-    paths = [os.fsencode(path) for module in [*sys.modules.values()] if (path := getattr(module, "__file__", None))]
+    modules = [sys.modules[name] for name in sys.modules.keys() - excluded]
+    paths = [os.fsencode(path) for module in modules if (path := getattr(module, "__file__", None))]
     return [(path, _mtime(path)) for path in paths]
 
 

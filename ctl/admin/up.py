@@ -258,9 +258,10 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
         address_change.check_own_node(cluster, report)
     try:
         prepare(cluster)
-        with supervisor_client.ensure_running(layout):
+        with supervisor_client.ensure_running(layout) as is_new:
             ensure_keys = partial(_ensure_keys, cluster, report, overdue.keys(), is_starting=bool(absent))
-            supervisor_client.warm(layout, [*absent, *old], meanwhile=ensure_keys)
+            # A supervisor that was running may be of a version that cannot load modules later.
+            supervisor_client.warm(layout, [*absent, *old], meanwhile=ensure_keys, loads_all=not is_new)
             if settings.store:
                 asyncio.run(register(cluster))
             if old:

@@ -13,7 +13,7 @@ from knarr.linux import compat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from typing import Any
 
     from ctl.supervisor.spec import ComponentSpec
@@ -27,6 +27,8 @@ class ForkServer:
     def __init__(self, argv: list[str], env: Mapping[str, str]) -> None:
         """Start the server. It can be used once ``is_ready``. Raises OSError."""
         self.argv, self.env = argv, env
+        self._on_loaded: list[Callable[[], None]] = []
+        """One callback for each ``load`` that has no response yet."""
         self.is_ready = False
         self.connection, server_end = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
         try:
@@ -35,9 +37,17 @@ class ForkServer:
             server_end.close()
 
     def read_ready(self) -> bool:
-        """Read the server's ready message. Returns False if it has exited."""
+        """Read the message that the server sends after imports. Returns False if it has exited."""
         self.is_ready = self._receive() is not None
+        if self._on_loaded:
+            self._on_loaded.pop(0)()
         return self.is_ready
+
+    def load(self, modules: Sequence[str], then: Callable[[], None]) -> None:
+        """Have a ready server import more modules, without waiting. ``then`` is called when it is done or gone."""
+        self._on_loaded.append(then)
+        with suppress(OSError):
+            self.connection.send(json.dumps({"load": modules}).encode())
 
     def is_compatible(self, argv: Sequence[str], env: Mapping[str, str]) -> bool:
         """Whether a new interpreter with this command line and environment would start in the same way."""
@@ -58,6 +68,8 @@ class ForkServer:
     def close(self) -> None:
         """Kill the server. The components that it has started keep running."""
         self.is_ready = False
+        while self._on_loaded:
+            self._on_loaded.pop()()
         if self._pid:
             self.connection.close()
             os.kill(self._pid, signal.SIGKILL)  # it may still import modules, and has nothing to save
@@ -65,6 +77,8 @@ class ForkServer:
             self._pid = 0
 
     def _request(self, request: Mapping[str, Any]) -> dict[str, Any] | None:
+        while self._on_loaded:  # responses come in order
+            self.read_ready()
         with suppress(OSError):
             self.connection.send(json.dumps(request).encode())
             return self._receive()

@@ -403,12 +403,22 @@ class Supervisor:
         self.forks = forks = ForkServer(argv, env)
 
         def on_readable() -> None:
+            if not select.select([forks.connection], [], [], 0)[0]:
+                return  # another handler has had to wait for the message
             if not forks.read_ready():
                 self.off(forks.connection.fileno())
                 forks.close()
             request.respond({})
 
         self.on(forks.connection.fileno(), on_readable)
+        return True
+
+    def do_load(self, request: Request, message: dict[str, Any]) -> bool:
+        """Have the fork server, if there is one, import more modules. Respond when it is done."""
+        if self.forks is not None and self.forks.is_ready:
+            self.forks.load(message["modules"], lambda: request.respond({}))
+        else:
+            request.respond({})
         return True
 
     def do_start(self, request: Request, message: dict[str, Any]) -> bool:

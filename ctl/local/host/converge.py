@@ -119,11 +119,21 @@ async def converge(
     check_available(absent)
     ready = {component.name: asyncio.Event() for component in desired}
     started: list[processes.Running] = []
+    fork_server = asyncio.Lock()  # it either imports or forks
+
+    async def start(component: Component) -> processes.Running:
+        async with fork_server:
+            started.append(launch(component, layout))
+        return started[-1]
+
     try:
         async with asyncio.TaskGroup() as tasks:
-            for component in desired:
-                starts = launch if component in absent else None
-                tasks.create_task(_bring_up(component, starts, layout, ready, started, report))
+            for component in supervisor_client.in_load_order(desired):
+                if component in absent:
+                    async with fork_server:
+                        await supervisor_client.load(component, layout)
+                tasks.create_task(_bring_up(component, start if component in absent else None, layout, ready, report))
+                await asyncio.sleep(0)  # it starts now if it can, and initializes while the next one is loaded
         names = [running.component.name for running in started]
         if then is not None:
             await then(names)
@@ -138,10 +148,9 @@ async def converge(
 
 async def _bring_up(
     component: Component,
-    launch: Launch | None,
+    start: Callable[[Component], Awaitable[processes.Running]] | None,
     layout: Layout,
     ready: dict[str, asyncio.Event],
-    started: list[processes.Running],
     report: Reporter,
 ) -> None:
     for name in component.needs:
@@ -149,8 +158,8 @@ async def _bring_up(
             await ready[name].wait()
     log = layout.log(component.name)
     since = processes.log_size(log)
-    if launch is not None:
-        started.append(running := launch(component, layout))
+    if start is not None:
+        running = await start(component)
         await _wait_healthy_or_exited(running, layout, log, since)
         report(f"{component.name} is up (pid {running.process.pid})")
     else:

@@ -1,5 +1,6 @@
 """Starts, stops and queries the cluster's supervisor (``ctl.supervisor``) for ``ctl up``, ``status`` and ``down``."""
 
+import asyncio
 import json
 import os
 import select
@@ -145,16 +146,29 @@ def stop(layout: Layout) -> None:
     layout.pid_file(NAME).unlink(missing_ok=True)
 
 
-def fork_server(desired: Sequence[Component]) -> list[str]:
-    """The command line of a fork server for these components (see ``knarr.forks``). Pure."""
+def modules_of(component: Component) -> Sequence[str]:
+    """The modules that a component imports. Pure."""
+    return next((MODULES[word] for word in component.argv if word in MODULES), ())
+
+
+def in_load_order(components: Sequence[Component]) -> list[Component]:
+    """The store and the API server first, since most others wait for them. Pure."""
+    return sorted(components, key=lambda component: component.name not in ("store", "apiserver"))
+
+
+def fork_server(desired: Sequence[Component], loads_all: bool = True) -> list[str]:
+    """The command line of a fork server for these components (see ``knarr.forks``). Pure.
+
+    Without ``loads_all``, it imports the modules of only the first component, and :func:`load` adds the others.
+    """
     modules = dict.fromkeys(COMMON_MODULES)
-    for component in desired:
-        modules |= dict.fromkeys(next((MODULES[word] for word in component.argv if word in MODULES), ()))
+    for component in desired if loads_all else in_load_order(desired)[:1]:
+        modules |= dict.fromkeys(modules_of(component))
     padding = max(len(os.fsencode("\0".join(component.argv))) for component in desired)
     return [sys.executable, "-P", "-m", "knarr.forks", *modules, "." * padding]
 
 
-def warm(layout: Layout, absent: Sequence[Component], meanwhile: Callable[[], None] = lambda: None) -> None:
+def warm(layout: Layout, absent: Sequence[Component], meanwhile: Callable[[], None], loads_all: bool) -> None:
     """Have the supervisor prepare to start these components as forks of one process, if there are enough of them.
 
     ``meanwhile`` is called in any case, and runs while that process imports the modules.
@@ -163,13 +177,24 @@ def warm(layout: Layout, absent: Sequence[Component], meanwhile: Callable[[], No
         meanwhile()
         return
     with closing(connection):
+        argv = fork_server(absent, loads_all)
         with suppress(OSError):
-            connection.send({"do": "warm", "argv": fork_server(absent), "env": processes.environment()}, WARM_S)
+            connection.send({"do": "warm", "argv": argv, "env": processes.environment()}, WARM_S)
         try:
             meanwhile()
         finally:  # a fork server that is still importing would outlive the supervisor of a failed start
             with waiting_for("Python to load the components"), suppress(OSError, ValueError):
                 connection.receive()  # an error, if the supervisor is of an older version
+
+
+async def load(component: Component, layout: Layout) -> None:
+    """Have the fork server import a component's modules. If it cannot, the component imports them itself."""
+    if (connection := _connect(layout)) is None:
+        return
+    with closing(connection), waiting_for(f"Python to load {component.name}"), suppress(OSError):
+        connection.send({"do": "load", "modules": modules_of(component)}, TIMEOUT_S)
+        async with asyncio.timeout(WARM_S):
+            await connection.wait_for_response()
 
 
 def launch(component: Component, layout: Layout, connect_timeout_s: float = 0.0) -> processes.Running:
@@ -309,6 +334,11 @@ class _Connection:
     def receive(self) -> dict[str, Any]:
         """The next response. Raises OSError, ValueError."""
         return dict(json.loads(self._lines.readline()))
+
+    async def wait_for_response(self) -> None:
+        """Wait for a response whose content does not matter. Raises OSError."""
+        self._socket.setblocking(False)
+        await asyncio.get_running_loop().sock_recv(self._socket, 1 << 12)
 
     def close(self) -> None:
         """Close the connection."""

@@ -81,6 +81,29 @@ def test_new_code_or_another_environment_needs_a_new_interpreter(
     assert not server.is_ready and server.reap(1) is None
 
 
+def test_modules_that_are_loaded_later_are_shared_and_checked_for_changes(
+    server: ForkServer, part: Callable[..., ComponentSpec], module_dir: Path
+) -> None:
+    (module_dir / "later.py").write_text("import os\nPID = os.getpid()\n")
+    (module_dir / "program.py").write_text(PROGRAM.replace("shared", "later"))
+    loaded, spec = [], part("--end")
+    server.load(["later"], lambda: loaded.append("later"))
+    assert not loaded
+    assert server.reap(server.start(spec)) == 7 << 8
+    assert loaded == ["later"]
+    assert Path(spec.log).read_text() == "['--end'] True True\n"
+    (module_dir / "later.py").unlink()
+    assert not server.start(spec)
+
+
+def test_a_failed_load_leaves_no_caller_waiting(server: ForkServer, part: Callable[..., ComponentSpec]) -> None:
+    done = []
+    server.load(["nosuch"], lambda: done.append(1))
+    server.load(["shared"], lambda: done.append(2))
+    assert not server.start(part())
+    assert done == [1, 2]
+
+
 def test_a_server_that_cannot_import_its_modules_exits(module_dir: Path) -> None:
     server = ForkServer([sys.executable, "-P", "-m", "knarr.forks", "nosuch", "."], {})
     assert not server.read_ready()
