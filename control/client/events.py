@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from control.api import errors
 from control.api.cluster.events import new_event, reference_to
 from control.api.formats import times
+from control.api.support import leniencies
 from control.client.client import Client
 from knarr.redaction import redact
 from protos.k8s import core_v1_pb2 as core
@@ -81,6 +82,10 @@ class EventRecorder:
     def warning(self, obj: "ApiObject", reason: str, message: str, field_path: str = "") -> None:
         """Record an event of type Warning, for an operation that failed."""
         self.record(reference_to(obj, field_path), WARNING, reason, message)
+
+    def not_portable(self, obj: "ApiObject", leniency: leniencies.Leniency, subject: str) -> None:
+        """Record that something has worked for ``subject`` that may not work on another cluster."""
+        self.warning(obj, leniencies.REASON, leniency.describe(subject))
 
     def record(self, reference: core.ObjectReference, type_: str, reason: str, message: str) -> None:
         """Queue an event."""

@@ -1,0 +1,114 @@
+"""Where knarr is more lenient than Kubernetes, so that what works here may fail on another cluster.
+
+A component that applies one of these records a Warning event with ``REASON``, and ``ctl`` prints a line that starts
+with ``WARNING``. The test kit reports both, and docs/compatibility.md is generated from this module.
+"""
+
+from enum import Enum
+
+REASON = "NotPortable"
+WARNING = "Warning: not portable: "
+
+
+class Leniency(Enum):
+    """What knarr does, what happens elsewhere, and how to be independent of the difference."""
+
+    STUCK_STATEFULSET = (
+        "knarr replaces an outdated pod of a StatefulSet that is not ready",
+        "Kubernetes waits for the pod, even after a rollback",
+        "delete the pod, or use podManagementPolicy: Parallel",
+    )
+    MAX_UNAVAILABLE = (
+        "knarr applies maxUnavailable of a StatefulSet",
+        "Kubernetes drops the field by default",
+        "enable the feature gate MaxUnavailableStatefulSet there",
+    )
+    DELETED_JOB_POD = (
+        "knarr replaces a deleted pod of a Job immediately",
+        "Kubernetes backs off for 10 s or more",
+        "allow for the delay",
+    )
+    JOB_INDEX = (
+        "knarr starts later indexes of a Job while a failed index backs off",
+        "Kubernetes keeps the slot for the failed index",
+        "allow for the delay, or raise parallelism",
+    )
+    STOP_SIGNAL = (
+        "knarr applies lifecycle.stopSignal",
+        "Kubernetes drops the field by default",
+        "set STOPSIGNAL in the image",
+    )
+    NODE_NAME = (
+        "knarr runs a pod with a nodeName although its node selector or affinity excludes that node",
+        "Kubernetes' kubelet rejects the pod",
+        "correct the selector, or label the node",
+    )
+    CRITICAL_POD = (
+        "knarr starts a critical pod on a node that lacks the requested resources",
+        "Kubernetes' kubelet evicts other pods, or rejects this one",
+        "lower the requests",
+    )
+    IMAGE_COPY = (
+        "knarr copies an image that was built or loaded on another node",
+        "Kubernetes' kubelet gets images only from registries",
+        "push the image",
+    )
+    ROTATED_LOG = (
+        "knarr keeps serving the rotated files of a container's log",
+        "Kubernetes serves only the newest file",
+        "follow the log, or use a log collector",
+    )
+    VOLUME_OWNER = (
+        "knarr lets every user write to a new volume",
+        "with many storage drivers only root can",
+        "set securityContext.fsGroup",
+    )
+    SHARED_VOLUME = (
+        "knarr runs all pods that share a ReadWriteOnce claim on one node",
+        "with attached disks, a pod that is scheduled to a second node cannot start",
+        "use the strategy Recreate, a StatefulSet or pod affinity",
+    )
+    DNS_POLICY = (
+        "knarr allows DNS queries although no egress rule does",
+        "other clusters block them",
+        "allow UDP and TCP port 53 in kube-system",
+    )
+    INGRESS_POLICY = (
+        "knarr lets an Ingress reach pods whose network policies admit no other namespace",
+        "other clusters block the ingress controller",
+        "add a rule with a namespaceSelector for it",
+    )
+    CONNECTION_RETRY = (
+        "knarr tries another pod of a Service if one does not accept a connection",
+        "with kube-proxy the connection fails",
+        "add a readiness probe, and a preStop hook that delays the shutdown",
+    )
+    DNS_NAME = (
+        "knarr resolves host.docker.internal, host.knarr.internal and the hosts of Ingresses and routes",
+        "Kubernetes' DNS does not define these names",
+        "use the name of a Service, or add a DNS record",
+    )
+    DUPLICATE_KEYS = (
+        "ctl apply updates list items that have the same key, such as port 53 for TCP and UDP",
+        "kubectl confuses the items",
+        "use --server-side",
+    )
+    EXPOSE = ("ctl exposes a StatefulSet", "kubectl refuses", "write a manifest for the Service")
+
+    def describe(self, subject: str) -> str:
+        """The message of an event or a warning. ``subject`` names what is affected."""
+        here, elsewhere, remedy = self.value
+        return f"{subject}: {here}, but {elsewhere}; {remedy}"
+
+
+UNREPORTED = (
+    "Pods of a new namespace do not wait for its default ServiceAccount, nor the first objects of a CRD for 2 s.",
+    "The size of a local volume is not enforced.",
+    "A node of `ctl up` evicts pods for disk space only below 1 GiB, and counts all page cache as available memory.",
+    "After `RestartAllContainers`, `lastState` has each container's real exit code.",
+    "Pods run an image of the test kit's `build` whatever their `imagePullPolicy` is.",
+    "A Gateway reaches its backends whatever their network policies are. `ctl why` reports this for a route.",
+    "Nodes and the role `view` have [more permissions](guides/security.md#differences-from-kubernetes), and envtest's"
+    " [default roles need no aggregation](guides/operators.md#differences-from-kube-apiserver).",
+)
+"""Properties of the whole cluster, for which knarr cannot detect that an application depends on them."""
