@@ -4,16 +4,20 @@ import argparse
 import compileall
 import importlib
 import os
+import pickle
 import signal
 import sys
 import time
 import traceback
+from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``bench``
 
-from bench import page
+from bench import commits, page
 from bench.report import Section, Skip, machine, table
+from support.releases import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[2]
 FIRST = (
@@ -33,7 +37,6 @@ FIRST = (
 )
 SECTIONS = [*dict.fromkeys((*FIRST, *sorted(path.stem[8:] for path in Path(__file__).parent.glob("section_*.py"))))]
 """Each is a module ``section_NAME`` with a function ``run(rounds, seconds)``."""
-PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 SECTION_TIMEOUT_S = 120
 """For the setup, and again for each round and second of load."""
 
@@ -44,24 +47,34 @@ def main() -> None:
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"of {', '.join(SECTIONS)} (all)")
     parser.add_argument("--rounds", type=int, default=5, help="how often knarr and the peer alternate (%(default)s)")
     parser.add_argument("--seconds", type=float, default=2, help="length of one load (%(default)s)")
-    parser.add_argument("--write", action="store_true", help="update docs/benchmarks.md and the README's figures")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--write", action="store_true", help="update docs/benchmarks.md and the README's figures")
+    mode.add_argument("--against", metavar="COMMIT", help="take this commit of knarr as the peer")
+    mode.add_argument("--pickle", type=Path, help=argparse.SUPPRESS)  # how a round of --against returns its result
     options = parser.parse_args()
     if unknown := set(options.sections) - set(SECTIONS):
         parser.error(f"no section named {', '.join(sorted(unknown))}; there are {', '.join(SECTIONS)}")
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be positive")
+    if options.against and not commits.exists(options.against):
+        parser.error(f"{options.against} is not a commit of this clone; 'git fetch --unshallow' gets older ones")
     signal.signal(signal.SIGTERM, _unwind)
     signal.signal(signal.SIGALRM, _time_out)
     print(f"{machine()} The load average is {os.getloadavg()[0]:.1f}.")
     compile_sources()
     missing = []
-    for name in options.sections or SECTIONS:
-        start = time.monotonic()
-        section = measure(name, options.rounds, options.seconds)
-        print(f"{table(section)}\n  took {time.monotonic() - start:.0f} s", flush=True)
-        missing += [name] if section.skipped else []
-        if options.write:
-            write(section, f"--rounds {options.rounds} --seconds {options.seconds:g}")
+    with commits.installed(options.against) if options.against else nullcontext() as trees:
+        run = partial(commits.compare, trees, options.against) if trees else measure
+        for name in options.sections or SECTIONS:
+            print(f"\nmeasuring: {name} …", flush=True)
+            start = time.monotonic()
+            section = run(name, options.rounds, options.seconds)
+            print(f"{table(section)}\n  took {time.monotonic() - start:.0f} s", flush=True)
+            missing += [name] if section.skipped else []
+            if options.write:
+                write(section, f"--rounds {options.rounds} --seconds {options.seconds:g}")
+            if options.pickle:
+                options.pickle.write_bytes(pickle.dumps(section))
     if missing:
         sys.exit(f"not measured: {' '.join(missing)}")
 
@@ -86,7 +99,6 @@ def compile_sources() -> None:
 
 def measure(name: str, rounds: int, seconds: float) -> Section:
     """Run one section, or record why it could not be measured."""
-    print(f"\nmeasuring: {name} …", flush=True)
     os.sync()  # otherwise this section's syncs would wait for the previous section's files
     signal.alarm(round(SECTION_TIMEOUT_S * (1 + rounds * max(seconds, 1))))
     try:

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench import workloads
 from bench.processes import PYTHON, folder, need_root
 from bench.report import Skip
 
@@ -54,13 +55,5 @@ def cluster(*flags: str) -> Iterator[Cluster]:
 
 def pods_manifest(count: int) -> str:
     """Pod objects that no scheduler touches (another scheduler's name), as JSON manifest text."""
-    pods = [
-        {
-            "apiVersion": "v1",
-            "kind": "Pod",
-            "metadata": {"name": f"bench-{number:04d}", "namespace": "default", "labels": {"app": "bench"}},
-            "spec": {"schedulerName": "nobody", "containers": [{"name": "main", "image": "bench:1"}]},
-        }
-        for number in range(count)
-    ]
+    pods = [workloads.pod(f"bench-{number:04d}", number, schedulerName="nobody") for number in range(count)]
     return json.dumps({"apiVersion": "v1", "kind": "List", "items": pods})

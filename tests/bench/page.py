@@ -26,43 +26,29 @@ README_TABLE = re.compile(
 
 
 class Headline(NamedTuple):
-    """A row of the README: its label, and the section and the first cells of the rows that it shows."""
+    """A row of the README: its label, and the section and the first cell of the row that it shows."""
 
     label: str
     section: str
-    measures: tuple[str, ...]
+    measure: str
 
 
-SMALL, MEDIUM = "100 nodes, 1,000 pods", "500 nodes, 3,000 pods"
 HEADLINES = (
     Headline(
         "from an empty state to an app that responds by name (counterpart: only to a ready API server)",
         "startup",
-        ("time, s",),
+        "time, s",
     ),
-    Headline(
-        "from a saved file to its response: sync; rebuild",
-        "dev",
-        ("from save to served, sync, ms", "from save to served, rebuild, ms"),
-    ),
-    Headline("an envtest suite, from start to stop", "envtest", ("whole suite, s",)),
-    Headline(
-        "`get pods`; `scale`; `scale` as the first command in minutes",
-        "ctl",
-        ("get pods, ms", "scale, ms", "scale, first command, ms"),
-    ),
-    Headline(
-        "`docker run --rm`; `docker compose up`, five services",
-        "docker",
-        ("docker run --rm of true, ms", "docker compose up -d, five services, ms"),
-    ),
-    Headline("memory of an idle control plane", "memory", ("control plane, PSS, MiB",)),
-    Headline(
-        "pods bound without rate limits, 100 nodes; 500 nodes",
-        "kubernetes",
-        (f"{SMALL}: bound, per s", f"{MEDIUM}: bound, per s"),
-    ),
-    Headline("requests through an Ingress", "ingress", ("keep-alive requests, 64 connections, per s",)),
+    Headline("from a saved file to its response, by a sync", "dev", "from save to served, sync, ms"),
+    Headline("from a saved file to its response, by a rebuild", "dev", "from save to served, rebuild, ms"),
+    Headline("an envtest suite, from start to stop", "envtest", "whole suite, s"),
+    Headline("`get pods`", "ctl", "get pods, ms"),
+    Headline("`scale`, as the first command in minutes", "ctl", "scale, first command, ms"),
+    Headline("`docker run --rm`", "docker", "docker run --rm of true, ms"),
+    Headline("`docker compose up` of five services", "docker", "docker compose up -d, five services, ms"),
+    Headline("memory of an idle control plane", "memory", "control plane, PSS, MiB"),
+    Headline("pods bound to 100 nodes, without rate limits", "kubernetes", "100 nodes, 1,000 pods: bound, per s"),
+    Headline("requests through an Ingress", "ingress", "keep-alive requests, 64 connections, per s"),
 )
 """What users do most, with the losses among them."""
 
@@ -78,11 +64,10 @@ def with_section(page: str, section: Section, flags: str, machine: str, order: S
 def with_headlines(readme: str, page: str) -> str:
     """Return the README with the figures of the page in its table. Rows that the page lacks are omitted."""
     sections, lines = _sections(page), []
-    for label, name, measures in HEADLINES:
-        found = [row for measure in measures if (row := _find_row(sections.get(name, ""), measure))]
-        if len(found) == len(measures):
-            ours, theirs, peers, ratios = zip(*found, strict=True)
-            lines.append(f"| {label} | {'; '.join(ours)} | {peers[0]}: {'; '.join(theirs)} | {'; '.join(ratios)} |\n")
+    for label, name, measure in HEADLINES:
+        if row := _find_row(sections.get(name, ""), measure):
+            ours, theirs, peer, ratio = row
+            lines.append(f"| {label} | {ours} | {peer}: {theirs} | {ratio} |\n")
     text, count = README_TABLE.subn(lambda _: "".join(lines), readme)
     if count != 1:
         raise ValueError("the README must have one table with the heading '| | knarr | counterpart | ratio |'")

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import aiohttp
+from bench import workloads
 from bench.kube import Endpoint
 from bench.report import Skip
 from support.waiting import until_async
@@ -22,7 +23,6 @@ NAMESPACE = "/api/v1/namespaces/bench"
 PODS = f"{NAMESPACE}/pods"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 CAPACITY = {"cpu": "32", "memory": "128Gi", "pods": "110", "ephemeral-storage": "100Gi"}
-CONTAINER = {"name": "c", "image": "none", "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}}}
 
 
 @dataclass
@@ -116,9 +116,7 @@ async def _renew_leases(client: Client, nodes: int) -> None:
 
 
 async def _create_pod(client: Client, number: int) -> None:
-    metadata = {"name": f"p{number:05}", "labels": {"app": "bench"}}
-    spec = {"nodeSelector": {"type": "bench"}, "containers": [CONTAINER]}
-    await client.call("POST", PODS, {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    await client.call("POST", PODS, workloads.pod(f"p{number:05}", number, nodeSelector={"type": "bench"}))
 
 
 async def _wait_for_node_controllers(client: Client) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench import kube
+from bench import kube, workloads
 from bench.cluster import cluster
 from bench.podload import CONNECTIONS, Result, bind_pods
 from bench.processes import cpu_s_by_program, folder, naming, need, need_root, pss_mib
@@ -25,7 +25,7 @@ def run(rounds: int, seconds: float) -> Section:
         f"{CONNECTIONS} connections. Meanwhile another connection gets a pod, patches a namespace and lists 500 pods, "
         "with a pause of 0.1 s after each cycle. The time ends when all pods are bound. knarr is `ctl up`, including "
         f"its idle node. {kube.describe()} Both use mutual TLS, RBAC and a store of one member that syncs every write. "
-        f"Both have `{kube.GRACE_FLAG}`."
+        f"Both have `{kube.GRACE_FLAG}`. {workloads.DESCRIPTION}"
     )
     rows = compare(*SMALL, rounds) + compare(*MEDIUM, rounds)
     return Section(NAME, "Control plane", rows, facts=facts)

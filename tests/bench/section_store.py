@@ -1,5 +1,6 @@
 """knarr's store against etcd: puts, linearizable reads and watches, with one and three members and the same client."""
 
+import random
 import struct
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -19,7 +20,9 @@ NAME = "store"
 CLIENTS = (1, 64)
 WATCHERS = (1, 1000)
 SIZES = (1, 3)
-VALUE = b"v" * 256
+SIZES = range(100, 4001, 100)
+"""From a lease to a pod."""
+VALUES = [random.Random(size).randbytes(size) for size in SIZES]
 KEYS = 10_000
 MEMORY_KEYS = 100_000
 PROGRAMS = {"ours": [PYTHON, "-m", "raftstore"], "peer": ["etcd", "--log-level", "error"]}
@@ -45,7 +48,8 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Store",
         facts=(
-            f"Without TLS on loopback, values of {len(VALUE)} bytes, {KEYS:,} keys, the data of all members on the "
+            f"Without TLS on loopback, random values of {SIZES[0]} to {SIZES[-1]:,} bytes, {KEYS:,} keys, "
+            "the data of all members on the "
             "same disk. Every put is on the disks of a majority before it is acknowledged. With three members, the "
             "leader gets all requests. Both have their default settings, which include no rate limit."
         ),
@@ -142,7 +146,7 @@ def _measure(samples: Samples, who: str, address: tuple[str, int], clients: int,
 def _measure_watches(samples: Samples, who: str, address: tuple[str, int], seconds: float) -> None:
     watch = rpc_pb2.WatchCreateRequest(key=b"bench/watched")
     request = rpc_pb2.WatchRequest(create_request=watch).SerializeToString()
-    put = rpc_pb2.PutRequest(key=b"bench/watched", value=VALUE).SerializeToString()
+    put = rpc_pb2.PutRequest(key=b"bench/watched", value=VALUES[len(VALUES) // 2]).SerializeToString()
     for watchers in WATCHERS:
         name = f"events to {watchers} watcher{'s' if watchers > 1 else ''}"
         try:
@@ -175,7 +179,7 @@ def _key(number: int) -> bytes:
 
 
 def _put(number: int) -> bytes:
-    return rpc_pb2.PutRequest(key=_key(number), value=VALUE).SerializeToString()
+    return rpc_pb2.PutRequest(key=_key(number), value=VALUES[number % len(VALUES)]).SerializeToString()
 
 
 def _range(number: int) -> bytes:
@@ -200,4 +204,6 @@ def _memory_rows() -> list[Row]:
 
 
 def _nth(number: int) -> bytes:
-    return rpc_pb2.PutRequest(key=b"bench/%08d" % (number % MEMORY_KEYS), value=VALUE).SerializeToString()
+    return rpc_pb2.PutRequest(
+        key=b"bench/%08d" % (number % MEMORY_KEYS), value=VALUES[number % len(VALUES)]
+    ).SerializeToString()

@@ -1,10 +1,12 @@
 """docs/benchmarks.md is generated section by section, and the README's figures come from it."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
-from bench import page
+from bench import commits, page
 from bench.report import Row, Section, by_round
+from support import releases
 
 ROOT = Path(__file__).resolve().parents[3]
 ORDER = ("memory", "ingress")
@@ -74,3 +76,19 @@ def test_the_readme_shows_the_figures_of_the_page() -> None:
 def test_the_readme_agrees_with_the_page() -> None:
     readme, figures = (ROOT / "README.md").read_text(), (ROOT / "docs/benchmarks.md").read_text()
     assert readme == page.with_headlines(readme, figures)
+
+
+def test_a_row_that_is_a_tenth_worse_than_a_commits_is_marked() -> None:
+    (slower,) = commits.side_by_side([ingress(800), ingress(900)], [ingress(1000)] * 2, "v1")
+    assert (slower.ratios, slower.peer_name, slower.note) == ([0.8, 0.9], "v1", "more than a tenth worse")
+    larger = Section("memory", "Memory", [Row("control plane, PSS", "MiB", [40], [], "", False)])
+    (smaller,) = commits.side_by_side([MEMORY], [larger], "v1")
+    assert (smaller.ratios, smaller.note) == ([2], "")
+
+
+@pytest.mark.slow
+def test_each_side_of_a_comparison_runs_its_own_code_without_any_variable() -> None:
+    with commits.installed(releases.WITH_SNAPSHOTS) as trees:
+        commands = [[tree / ".venv/bin/ctl", "up", "--help"] for tree in trees]
+        pages = [subprocess.check_output(command, env={}, cwd="/", text=True) for command in commands]
+    assert ["--kubernetes" in text for text in pages] == [True, False]
