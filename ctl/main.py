@@ -20,96 +20,105 @@ if TYPE_CHECKING:
     from typing import Any
 
 SECTIONS = {
-    "Local cluster": {
+    "Start": {
         "up": ("ctl.admin.up:up", "Start the cluster, or any of its components that are stopped"),
-        "down": ("ctl.admin.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
-        "token": ("ctl.admin.token:token", "Manage the tokens with which other hosts join the cluster"),
-        "join": ("ctl.admin.join:join", "Join this host to a cluster, as a node or control plane"),
-        "leave": ("ctl.admin.leave:leave", "Remove this host from its cluster"),
         "ui": ("ctl.ui.command:ui", "Open the web UI, or show a cluster overview in the terminal"),
-        "status": ("ctl.admin.status:status", "Show the health, uptime and memory of all components"),
-        "upgrade": ("ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
-        "recover": ("ctl.admin.recover:recover", "Make this host the only control plane, after a loss or key leak"),
-        "backup": ("ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
-        "metrics": ("ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
-        "enter": ("ctl.admin.enter:enter", "Run a command in the network of a rootless cluster"),
-        "doctor": ("ctl.admin.doctor:doctor", "Check whether this host can run a cluster"),
-        "env": ("ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
-        "example": ("ctl.verbs.example:example", "Print the path of an example that is installed with knarr"),
-        "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a self-healing service"),
-        "learn": ("ctl.verbs.learn:learn", "Check your solutions to the tasks of the lessons"),
-        "lab": ("ctl.lab.commands:lab", "Simulate machines on this host, and partition, kill or pause them"),
-        "envtest": ("ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
+        "why": ("ctl.verbs.insight.why:why", "Explain the state of an object, or why a request is denied"),
+        "down": ("ctl.admin.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
+    },
+    "Develop and test": {
+        "dev": ("ctl.dev.command:dev", "Build and deploy an app, and update it when you save a file"),
+        "url": ("ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
         "test-cluster": ("ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
     },
-    "Objects": {
+    "Docker": {
+        "compose": ("ctl.compose.group:compose", "Run the services of a compose.yaml, or convert them"),
+        "container": ("ctl.container:container", "Run containers on this node, with docker's commands"),
+        "image": ("ctl.image:image", "Build, pull, push and inspect images"),
+    },
+    "kubectl: resources": {
+        "apply": ("ctl.verbs.fastpath.apply:apply", "Apply a configuration to a resource by file name"),
         "get": ("ctl.verbs.fastpath.get:get", "Display one or many resources"),
+        "logs": ("ctl.verbs.fastpath.logs:logs", "Print the logs of a container"),
         "describe": ("ctl.verbs.fastpath.describe:describe", "Show details of resources, with their events"),
         "create": ("ctl.verbs.create:create", "Create a resource from a file or from flags"),
-        "apply": ("ctl.verbs.fastpath.apply:apply", "Apply a configuration to a resource by file name"),
-        "diff": ("ctl.verbs.manifests.diff:diff", "Show what 'apply' would change, or what has changed"),
-        "kustomize": ("ctl.verbs.manifests.kustomize:kustomize", "Build a kustomization from a directory"),
-        "replace": ("ctl.verbs.manifests.replace:replace", "Replace a resource by file name"),
         "delete": ("ctl.verbs.fastpath.delete:delete", "Delete resources by file names, names or label selector"),
         "edit": ("ctl.verbs.modify.edit:edit", "Edit a resource in an editor"),
         "patch": ("ctl.verbs.modify.patch:patch", "Update fields of a resource"),
+        "replace": ("ctl.verbs.manifests.replace:replace", "Replace a resource by file name"),
         "label": ("ctl.verbs.modify.label:label", "Update the labels of a resource"),
         "annotate": ("ctl.verbs.modify.label:annotate", "Update the annotations of a resource"),
+        "diff": ("ctl.verbs.manifests.diff:diff", "Show what 'apply' would change, or what has changed"),
+        "kustomize": ("ctl.verbs.manifests.kustomize:kustomize", "Build a kustomization from a directory"),
         "wait": ("ctl.verbs.read.wait:wait", "Wait for a condition, a field's value, or a deletion"),
         "events": ("ctl.verbs.read.events:events", "List events"),
         "explain": ("ctl.verbs.read.explain:explain", "Show the documentation of a resource's fields"),
+    },
+    "kubectl: workloads": {
+        "run": ("ctl.verbs.workloads.run:run", "Run an image, as replicated pods or as one pod"),
+        "expose": ("ctl.verbs.workloads.expose:expose", "Expose a controller, pod or service as a new service"),
+        "scale": ("ctl.verbs.workloads.scale:scale", "Set the number of replicas of a workload"),
+        "autoscale": ("ctl.verbs.workloads.autoscale:autoscale", "Scale a workload automatically by resource usage"),
+        "set": ("ctl.verbs.modify.set:set_", "Update the images, environment or resources of a workload"),
+        "rollout": ("ctl.verbs.workloads.rollout:rollout", "Manage the rollout of a workload"),
+        "exec": ("ctl.verbs.containers.exec:exec_", "Execute a command in a container"),
+        "attach": ("ctl.verbs.containers.attach:attach", "Attach to a running container"),
+        "cp": ("ctl.verbs.containers.cp:cp", "Copy files to and from containers"),
+        "port-forward": ("ctl.verbs.containers.port_forward:port_forward", "Forward local ports to a pod"),
+        "debug": ("ctl.verbs.containers.debug:debug", "Add a debugging container to a pod, or debug a node"),
+        "top": ("ctl.verbs.read.top:top", "Display CPU and memory usage"),
+    },
+    "kubectl: nodes and access": {
+        "cordon": ("ctl.verbs.nodes.cordon:cordon", "Mark a node as unschedulable"),
+        "uncordon": ("ctl.verbs.nodes.cordon:uncordon", "Mark a node as schedulable"),
+        "drain": ("ctl.verbs.nodes.drain:drain", "Drain a node for maintenance"),
+        "taint": ("ctl.verbs.nodes.taint:taint", "Update the taints of nodes"),
         "config": ("ctl.verbs.access.config:config", "Change the cluster, user and namespace that commands use"),
         "auth": ("ctl.verbs.access.auth:auth", "Show your identity and permissions"),
         "certificate": ("ctl.verbs.access.certificate:certificate", "Approve or deny certificate signing requests"),
+        "cluster-info": ("ctl.verbs.cluster_info:cluster_info", "Show the addresses of the cluster"),
         "api-resources": ("ctl.verbs.read.api_resources:api_resources", "List the API resources of the server"),
         "api-versions": ("ctl.verbs.read.api_resources:api_versions", "List the API versions of the server"),
-        "cluster-info": ("ctl.verbs.cluster_info:cluster_info", "Show the addresses of the cluster"),
+        "plugin": ("ctl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
     },
-    "Understanding the cluster": {
-        "why": ("ctl.verbs.insight.why:why", "Explain the state of an object, or why a request is denied"),
-        "tree": ("ctl.verbs.insight.tree:tree", "Show what an object owns, or the path of a request to its pods"),
+    "Diagnose": {
+        "status": ("ctl.admin.status:status", "Show the health, uptime and memory of all components"),
+        "doctor": ("ctl.admin.doctor:doctor", "Check whether this host can run a cluster"),
+        "tree": ("ctl.verbs.insight.tree:tree", "Show what an object owns, or the path of a request to a pod"),
         "trace": ("ctl.verbs.insight.trace:trace", "Show a timeline of what all components did for a pod"),
         "history": ("ctl.verbs.insight.history:history", "Show who changed what, and when"),
         "undo": ("ctl.verbs.insight.undo:undo", "Revert the last change"),
-    },
-    "Workloads and services": {
-        "dev": ("ctl.dev.command:dev", "Build and deploy an application, and update it when you save a file"),
-        "run": ("ctl.verbs.workloads.run:run", "Run an image, as replicated pods or as one pod"),
-        "expose": ("ctl.verbs.workloads.expose:expose", "Expose a controller, pod or service as a new service"),
-        "url": ("ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
-        "scale": ("ctl.verbs.workloads.scale:scale", "Set the number of replicas of a workload"),
-        "set": ("ctl.verbs.modify.set:set_", "Update the images, environment or resources of a workload"),
-        "autoscale": ("ctl.verbs.workloads.autoscale:autoscale", "Scale a workload automatically by resource usage"),
-        "rollout": ("ctl.verbs.workloads.rollout:rollout", "Manage the rollout of a workload"),
-        "logs": ("ctl.verbs.fastpath.logs:logs", "Print the logs of a container"),
-        "exec": ("ctl.verbs.containers.exec:exec_", "Execute a command in a container"),
-        "cp": ("ctl.verbs.containers.cp:cp", "Copy files to and from containers"),
-        "debug": ("ctl.verbs.containers.debug:debug", "Add a debugging container to a pod, or debug a node"),
-        "attach": ("ctl.verbs.containers.attach:attach", "Attach to a running container"),
-        "port-forward": ("ctl.verbs.containers.port_forward:port_forward", "Forward local ports to a pod"),
-        "top": ("ctl.verbs.read.top:top", "Display CPU and memory usage"),
-        "cordon": ("ctl.verbs.nodes.cordon:cordon", "Mark a node as unschedulable"),
-        "uncordon": ("ctl.verbs.nodes.cordon:uncordon", "Mark a node as schedulable"),
-        "taint": ("ctl.verbs.nodes.taint:taint", "Update the taints of nodes"),
-        "drain": ("ctl.verbs.nodes.drain:drain", "Drain a node for maintenance"),
-    },
-    "Node, store and settings": {
-        "cri": ("ctl.cri.commands:cri", "Inspect and control the container runtime, with crictl's commands"),
-        "container": ("ctl.container:container", "Run containers on this node, with docker's commands"),
-        "compose": ("ctl.compose.group:compose", "Run the services of a compose.yaml on this node, or convert them"),
-        "image": ("ctl.image:image", "Build, pull, push and inspect images"),
+        "metrics": ("ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
+        "enter": ("ctl.admin.enter:enter", "Run a command in the network of a rootless cluster"),
+        "cri": ("ctl.cri.commands:cri", "Inspect and control the runtime, with crictl's commands"),
         "store": ("ctl.admin.store:store", "Read and write the etcd store"),
-        "version": ("ctl.verbs.version:version", "Print the versions of ctl and of the server"),
+    },
+    "Several hosts": {
+        "token": ("ctl.admin.token:token", "Manage the tokens with which other hosts join the cluster"),
+        "join": ("ctl.admin.join:join", "Join this host to a cluster, as a node or control plane"),
+        "leave": ("ctl.admin.leave:leave", "Remove this host from its cluster"),
+        "recover": ("ctl.admin.recover:recover", "Make this host the only control plane, after a loss or leak"),
+        "lab": ("ctl.lab.commands:lab", "Simulate several hosts, and partition, kill or pause them"),
+    },
+    "Learn": {
+        "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a self-healing service"),
+        "learn": ("ctl.verbs.learn:learn", "Check your solutions to the tasks of the lessons"),
+        "example": ("ctl.verbs.example:example", "Print the path of an example that is installed with knarr"),
+    },
+    "Set up and maintain": {
+        "env": ("ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
+        "envtest": ("ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
         "completion": ("ctl.client.completion:completion", "Print the shell's completion script"),
-        "plugin": ("ctl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
+        "backup": ("ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
+        "upgrade": ("ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
+        "version": ("ctl.verbs.version:version", "Print the versions of ctl and of the server"),
         "options": ("ctl.help:options", "List the options that all commands accept"),
         "help": ("ctl.help:help_", "Show the help of a command"),
     },
 }
-"""The help text of ``ctl``: below each heading the commands, with their location and a one-line description."""
+"""The help text of ``ctl``: below each heading the commands, with their location and a one-line description.
 
-FIRST_COMMANDS = ("up", "dev", "compose", "apply", "get", "url", "logs", "why", "ui", "down")
-"""The commands that a new user needs, in the order of their first use. The help text begins with them."""
+The first screen must be enough for a user's first day, so add rarer commands further down."""
 
 # fmt: off
 HOST_COMMANDS = {
@@ -244,10 +253,7 @@ def help_of(path: Sequence[str]) -> str:
     """The help page of the command that ``path`` leads to."""
     from ctl.lib.parsing.helptext import help_page
 
-    commands = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
-    first = {name: commands[name] for name in FIRST_COMMANDS}
-    others = {title: {name: commands[name] for name in names if name not in first} for title, names in SECTIONS.items()}
-    return help_page(ROOT, path, {"Getting started": first, **others})
+    return help_page(ROOT, path, SECTIONS)
 
 
 def main() -> None:

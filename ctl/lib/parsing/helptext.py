@@ -58,8 +58,9 @@ class _Page(click.Group):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if not self._sections:
             return super().format_options(ctx, formatter)
-        self.format_commands(ctx, formatter)  # the main page begins with the commands
-        return click.Command.format_options(self, ctx, formatter)
+        self.format_commands(ctx, formatter)
+        formatter.write_paragraph()
+        return formatter.write_text("'ctl options' lists the options of all commands, such as --namespace.")
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if not self._sections:

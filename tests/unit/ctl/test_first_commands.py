@@ -15,7 +15,7 @@ from ctl.lib.console.spinner import ERASE, spinner
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cluster_hints
 from ctl.lib.parsing.cli import Group
-from ctl.main import FIRST_COMMANDS, HOST_COMMANDS, ROOT, help_of, run
+from ctl.main import HOST_COMMANDS, ROOT, help_of, run
 from knarr.release import release
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
@@ -31,10 +31,12 @@ def test_version_needs_no_cluster(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr() == (f"ctl version {release()} (knarr)\n", "")
 
 
-def test_help_begins_with_ten_commands() -> None:
-    heading, rows = help_of([]).split("\n\n")[2].split("\n", 1)
-    assert heading == "Getting started:"
-    assert re.findall(r"^  (\S+)", rows, re.M) == [*FIRST_COMMANDS] and len(FIRST_COMMANDS) == 10
+def test_the_first_screen_of_the_help_is_enough_for_the_first_day(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    lines = help_of([]).splitlines()
+    first = {line.split()[0] for line in lines[:24] if line}
+    assert first >= {"up", "down", "dev", "compose", "container", "image", "apply", "get", "logs", "url", "why", "ui"}
+    assert [line for line in lines if line.startswith("   ")] == []  # no description is wrapped
 
 
 @pytest.mark.parametrize(
