@@ -6,7 +6,6 @@ stay on disk, and so do the files of containers that their user may start again 
 """
 
 import logging
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -25,6 +24,7 @@ from cri_runtime.pod.recovery import recover
 from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.shim_client import Zygote
 from cri_runtime.pod.state import RuntimeState
+from knarr.linux import procfs
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
 from knarr.linux.privileges import may_isolate
@@ -89,8 +89,7 @@ async def remove_pods(config: Config, network: Network) -> None:
 
 def mounts_below(*roots: Path) -> list[Path]:
     """The mount points inside the directories, deepest first."""
-    lines = Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines()
-    points = (Path(_unescape(line.split()[4])) for line in lines)
+    points = [Path(mount.target) for mount in procfs.mounts()]
     inside = [
         point for point in points if any(point != root and point.is_relative_to(root) for root in _resolve_all(roots))
     ]
@@ -99,8 +98,3 @@ def mounts_below(*roots: Path) -> list[Path]:
 
 def _resolve_all(roots: tuple[Path, ...]) -> Iterator[Path]:
     return (root.resolve() for root in roots)
-
-
-def _unescape(text: str) -> str:
-    """Decode a path of mountinfo, which writes blanks and similar characters as octal escapes."""
-    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

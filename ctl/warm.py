@@ -38,6 +38,7 @@ from ctl.client.context import Context
 from ctl.lib.parsing.parser import read
 from ctl.main import ROOT, exit_code_of
 from knarr.forks import has_changed, module_mtimes
+from knarr.linux import procfs
 from knarr.linux.compat import pidfd_open
 
 IDLE_S = 300
@@ -106,8 +107,8 @@ def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
 def _run(connection: socket.socket, server: int) -> None:
     """In a fork: run the client's command, or decline by returning early or raising."""
     client, _, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-    status = _status(client)
-    if _inherited_state(client, status) != _inherited_state(os.getpid(), _status(os.getpid())):
+    status = procfs.status(client)
+    if _inherited_state(client, status) != _inherited_state(os.getpid(), procfs.status(os.getpid())):
         return _make_way(server)
     descriptors = socket.recv_fds(connection, 1, warm.DESCRIPTORS_MAX)[1]
     with connection.makefile("rb") as file:
@@ -151,11 +152,6 @@ def _follow(connection: socket.socket) -> None:
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
     finally:
         os._exit(1)
-
-
-def _status(pid: int) -> dict[str, str]:
-    lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
-    return {name: value for name, _, value in (line.partition(":") for line in lines)}
 
 
 def _inherited_state(pid: int, status: Mapping[str, str]) -> list[object]:

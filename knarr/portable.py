@@ -4,13 +4,15 @@ These are the client, envtest and the test cluster without containers. All other
 ``tests/contract/portability`` runs them on an imitation of macOS. Short commands load this module, so it imports only
 what the interpreter has loaded already.
 """
-# ruff: noqa: PTH115, PTH123, PTH208 -- pathlib takes long to load
+# ruff: noqa: PTH115, PTH208 -- pathlib takes long to load
 
 from __future__ import annotations
 
 import os
 import sys
 import time
+
+from knarr.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -52,7 +54,7 @@ def uptime_s() -> float:
 
 def boot_id() -> str:
     """The random ID that the kernel generated at boot. Outside Linux, the hostname identifies the host instead."""
-    return _read("/proc/sys/kernel/random/boot_id").strip() if LINUX else os.uname().nodename
+    return procfs.read("", "sys/kernel/random/boot_id").strip() if LINUX else os.uname().nodename
 
 
 def network_id() -> str:
@@ -64,7 +66,7 @@ def has_exited(pid: int) -> bool:
     """Whether a process has exited. Outside Linux, this reaps a child, and sees other exits once they are reaped."""
     try:
         if LINUX:
-            return _read(f"/proc/{pid}/stat").rpartition(") ")[2].startswith(("Z", "X"))
+            return procfs.Stat(pid).has_exited
         os.kill(pid, 0)
         return os.waitpid(pid, os.WNOHANG)[0] == pid
     except ChildProcessError:
@@ -77,13 +79,8 @@ def process_usage() -> tuple[int, int, int] | None:
     """This process's virtual and resident memory in bytes, and its number of open files; None outside Linux."""
     if not LINUX:
         return None
-    virtual, resident = (int(pages) * os.sysconf("SC_PAGE_SIZE") for pages in _read("/proc/self/statm").split()[:2])
-    return virtual, resident, len(os.listdir("/proc/self/fd"))
-
-
-def _read(path: str) -> str:
-    with open(path, errors="replace") as file:
-        return file.read()
+    sizes = procfs.sizes("self", "status")
+    return sizes["VmSize"], sizes["VmRSS"], len(os.listdir("/proc/self/fd"))
 
 
 def sync_data(fd: int) -> None:

@@ -12,7 +12,8 @@ Pod supervisors import this module, so it loads neither ``typing`` nor ``pathlib
 """
 
 import json
-import os
+
+from knarr.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -106,14 +107,13 @@ def is_wait_pointless(plan: "StopPlan", pid: int, stop_signal: int) -> bool:
 
 
 def _discards_signal(pid: int, number: int) -> bool:
-    status, waits_in = _status(pid), _read(f"/proc/{pid}/wchan")
-    threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
+    status, waits_in = _status(pid), procfs.read(pid, "wchan").strip()
     pids = status["NSpid"].split()
     return (
         len(pids) > 1
         and pids[-1] == "1"
         and not any(int(status[mask], 16) >> (number - 1) & 1 for mask in ("SigCgt", "SigIgn", "SigBlk"))
-        and not any(_read(f"/proc/{pid}/task/{thread}/children") for thread in threads)
+        and not procfs.children(pid)
         # The masks omit the signals for which it waits in sigtimedwait(2). So it must have slept elsewhere throughout.
         and waits_in not in ("", "0")
         and "sigtimedwait" not in waits_in
@@ -123,10 +123,4 @@ def _discards_signal(pid: int, number: int) -> bool:
 
 
 def _status(pid: int) -> dict[str, str]:
-    lines = (line.partition(":") for line in _read(f"/proc/{pid}/status").splitlines())
-    return {name: value.strip() for name, _, value in lines if name != "SigQ"}  # SigQ counts for the whole user
-
-
-def _read(path: str) -> str:
-    with open(path, errors="replace") as file:  # noqa: PTH123
-        return file.read().strip()
+    return procfs.status(pid) | {"SigQ": ""}  # SigQ counts for the whole user

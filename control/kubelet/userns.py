@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.files import make_directory, replace_file
+from knarr.linux import procfs
 from knarr.linux.privileges import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -94,6 +95,6 @@ def _read(record: Path) -> int:
 
 def _ranges_of_processes() -> Iterator[int]:
     """The ranges that this host's processes use, such as the pods of its other nodes."""
-    for process in Path("/proc").glob("[0-9]*"):
+    for pid in procfs.pids():
         with suppress(OSError, IndexError):  # the process has exited, or has no mapping yet
-            yield int((process / "uid_map").read_text().split()[1])
+            yield int(procfs.read(pid, "uid_map").split()[1])

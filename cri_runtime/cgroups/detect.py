@@ -6,6 +6,7 @@ from cri_runtime.cgroups.base import CgroupError, Cgroups
 from cri_runtime.cgroups.emulated import EmulatedCgroups
 from cri_runtime.cgroups.v1 import V1
 from cri_runtime.cgroups.v2 import V2
+from knarr.linux import procfs
 
 V1_CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer")
 TOP = Path("/sys/fs/cgroup")
@@ -13,9 +14,9 @@ NO_CGROUPS = "knarr-no-cgroups"
 """The name of the tmpfs that a rootless cluster mounts on /sys/fs/cgroup if its user has no cgroup."""
 
 
-def detect(mountinfo: Path = Path("/proc/self/mountinfo")) -> Cgroups:
+def detect() -> Cgroups:
     """The host's cgroups, by what is mounted. Raises CgroupError when there are none."""
-    mounts = mountinfo.read_text(errors="surrogateescape")
+    mounts = procfs.read("self", "mountinfo")
     if f" - tmpfs {NO_CGROUPS} " in mounts:
         return EmulatedCgroups(TOP)
     tops, unified = parse(mounts)
@@ -27,19 +28,17 @@ def detect(mountinfo: Path = Path("/proc/self/mountinfo")) -> Cgroups:
 
 
 def parse(mountinfo: str) -> tuple[dict[str, Path], Path | None]:
-    """Where each v1 controller is mounted, and where v2 is. Source: proc(5), mountinfo."""
+    """Where each v1 controller is mounted, and where v2 is. Pure."""
     tops: dict[str, Path] = {}
     unified: Path | None = None
-    for line in mountinfo.splitlines():
-        before, _, after = line.partition(" - ")
-        mount_point = Path(before.split()[4].replace("\\040", " "))
-        fstype, _, options = after.split()[:3]
+    for mount in procfs.parse_mounts(mountinfo):
+        mount_point, fstype = Path(mount.target), mount.filesystem
         if fstype == "cgroup2" and mount_point == TOP:  # it hides everything that was mounted there before
             tops, unified = {}, mount_point
         elif fstype == "cgroup2":
             unified = unified or mount_point
         elif fstype == "cgroup":
             for controller in V1_CONTROLLERS:
-                if controller in options.split(","):
+                if controller in mount.options:
                     tops.setdefault(controller, mount_point)
     return tops, unified

@@ -17,7 +17,7 @@ from cri_runtime.pod.errors import ShimFailed, SupervisorExited
 from cri_runtime.shim import messages
 from cri_runtime.shim.pod_setup import name_of
 from cri_runtime.shim.supervisor import SOCKET, SPARE
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 from knarr.subprocesses import wait_readable
 
@@ -267,7 +267,7 @@ class Supervisor:
 def _is_supervisor(pid: int, state: Path) -> bool:
     """True if the process is the pod's supervisor, and not a later process with the same pid."""
     try:
-        return Path(f"/proc/{pid}/comm").read_text().strip() in (name_of(state.name), SPARE)
+        return procfs.name(pid) in (name_of(state.name), SPARE)
     except OSError:
         return False
 

@@ -22,6 +22,7 @@ from cri_runtime.pod.system_paths import MASKED, READONLY
 from cri_runtime.pod.users import User, UserRequest, exists_in_layers
 from cri_runtime.pod.validate import has_user_namespace
 from cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
+from knarr.linux import procfs
 from knarr.text import decode_text, reason
 from protos.cri import runtime_pb2 as cri
 
@@ -309,14 +310,10 @@ def private_mount(path: Path) -> str:
     """The mount point that a path is on if that mount is not shared with others (mount_namespaces(7)), else ""."""
     opened = os.open(path, os.O_PATH | os.O_CLOEXEC)
     try:
-        fdinfo = dict(line.split(":", 1) for line in Path(f"/proc/self/fdinfo/{opened}").read_text().splitlines())
+        mount_id = procfs.mount_id(opened)
     finally:
         os.close(opened)
-    for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
-        fields = line.split()
-        if fields[0] == fdinfo["mnt_id"].strip():
-            return "" if any(field.startswith("shared:") for field in fields[6 : fields.index("-")]) else fields[4]
-    return ""
+    return next((mount.target for mount in procfs.mounts() if mount.id == mount_id and not mount.is_shared), "")
 
 
 def _device_nodes(config: cri.ContainerConfig) -> list[Device]:

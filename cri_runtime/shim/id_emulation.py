@@ -35,6 +35,7 @@ from cri_runtime.linux.seccomp_notify import NEW_LISTENER, Notification
 from cri_runtime.shim.id_tracee import CALLS_MAX, Tracee
 from cri_runtime.shim.loop import Loop
 from cri_runtime.shim.set_ids import GROUP_CALLS, USER_CALLS, Credentials
+from knarr.linux import procfs
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
@@ -119,13 +120,13 @@ class IdEmulator:
         """The emulated IDs. None if the thread is gone, or has made a user namespace of its own."""
         try:
             if tid in self._tracees:
-                if _first_number(f"/proc/{tid}/status", after=b"\nTracerPid:") == os.getpid():
+                if int(procfs.status(tid)["TracerPid"]) == os.getpid():
                     return self._tracees[tid].emulated
                 del self._tracees[tid]  # an untraced thread has executed a program, and has taken the ID of its process
             if os.path.samefile(f"/proc/{tid}/ns/user", "/proc/self/ns/user"):
                 return Credentials.of(0, 0)
-            uid = _first_number(f"/proc/{tid}/uid_map")
-            return Credentials.of(uid, _first_number(f"/proc/{tid}/gid_map")) if uid else None
+            uid, gid = (int(procfs.read(tid, file).split()[0]) for file in ("uid_map", "gid_map"))
+            return Credentials.of(uid, gid) if uid else None
         except (OSError, IndexError):
             return None
 
@@ -174,9 +175,3 @@ class IdEmulator:
         else:
             pending_signal = 0 if event or number == ptrace.SYSCALL_STOP else number
             ptrace.request(ptrace.SYSCALL if tracee.calls_left else ptrace.CONT, tid, pending_signal)
-
-
-def _first_number(path: str, after: bytes = b"") -> int:
-    with open(path, "rb") as file:
-        text = file.read()
-    return int(text[text.index(after) + len(after) :].split()[0])

@@ -5,7 +5,6 @@ import asyncio
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ctl.cri import options, procfs
@@ -18,6 +17,7 @@ from ctl.cri.stats import CLEAR_SCREEN, cpu_percent
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.printing import formatting
+from knarr.linux.procfs import name as process_name
 
 if TYPE_CHECKING:
     from protos.cri import runtime_pb2 as pb
@@ -192,7 +192,7 @@ def _forest(processes: list[tuple[int, int, str]]) -> list[Branch]:
 
 def _command(pid: int) -> str:
     try:
-        return Path(f"/proc/{pid}/comm").read_text().strip()
+        return process_name(pid)
     except OSError:
         return ""
 

@@ -6,6 +6,8 @@ This works with any runtime on this host: it only needs the ``pid`` in the runti
 import os
 from pathlib import Path
 
+from knarr.linux import procfs
+
 CGROUPS = Path("/sys/fs/cgroup")
 NAMESPACES = ("pid", "net", "ipc", "uts", "mnt", "user", "cgroup")
 
@@ -27,10 +29,9 @@ def namespaces(pid: int) -> dict[str, str]:
 def cgroup_of(pid: int) -> str:
     """The process's cgroup, in the hierarchy where its path is deepest. Empty if the process is gone."""
     try:
-        lines = Path(f"/proc/{pid}/cgroup").read_text().splitlines()
+        return max(procfs.cgroups(pid).values(), key=lambda path: path.count("/"))
     except OSError:
         return ""
-    return max((line.split(":", 2)[2] for line in lines), key=lambda path: path.count("/"))
 
 
 def processes(cgroup: str) -> list[tuple[int, int, str]]:
@@ -46,22 +47,15 @@ def processes(cgroup: str) -> list[tuple[int, int, str]]:
 
 def _process(pid: int) -> tuple[int, int, str] | None:
     try:
-        parent = int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().rstrip(b"\0").split(b"\0")
+        return pid, procfs.Stat(pid).parent, procfs.command(pid)
     except OSError:
         return None
-    return pid, parent, b" ".join(words).decode(errors="replace")
 
 
 def root_layers(pid: int) -> tuple[str, list[str]] | None:
     """(upper, lowers from top to bottom) of the process's root; None if it is not an overlay or the process exited."""
     try:
-        lines = Path(f"/proc/{pid}/mountinfo").read_text(errors="surrogateescape").splitlines()
+        roots = [mount for mount in procfs.mounts(pid) if mount.target == "/" and mount.filesystem == "overlay"]
     except OSError:
         return None
-    for line in lines:
-        mount, _, filesystem = line.partition(" - ")
-        if mount.split()[4] == "/" and filesystem.split()[0] == "overlay":
-            options = dict(option.partition("=")[::2] for option in filesystem.split()[-1].split(","))
-            return options.get("upperdir", ""), options.get("lowerdir", "").split(":")
-    return None
+    return (roots[0].option("upperdir"), roots[0].option("lowerdir").split(":")) if roots else None

@@ -20,9 +20,10 @@ from pathlib import Path
 import grpc
 from pyroute2 import IPRoute
 
-from ctl.local.host.processes import pids
+from ctl.local.host.processes import variable
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.reservations import TABLE
+from knarr.linux import procfs
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
 
@@ -112,38 +113,30 @@ def find_leaks(
     return leaked, [resource for resource in new if resource not in leaked]
 
 
-def _read(path: str) -> str:
-    try:
-        return " ".join(Path(path).read_bytes().replace(b"\0", b" ").decode(errors="replace").split())
-    except OSError:
-        return ""
-
-
 def _processes() -> Iterator[str]:
-    return filter(None, map(_process, pids()))
+    return filter(None, map(_process, procfs.pids()))
 
 
 def _process(pid: int) -> str:
     """A description of a process: start time, name, command line, cgroups, and state directory if its environment has
     one."""
-    command = _read(f"/proc/{pid}/cmdline")
-    if not command:  # kernel threads have none
+    try:
+        if not (command := procfs.command(pid)):  # kernel threads have none
+            return ""
+        words = [f"{pid} (since tick {procfs.Stat(pid).started_ticks}) {procfs.name(pid)}:", *command.split()]
+        if state_dir := variable(pid, "KNARR_STATE_DIR"):
+            words.append(f"KNARR_STATE_DIR={state_dir}")
+        return " ".join([*words, *procfs.read(pid, "cgroup").split()])
+    except OSError:
         return ""
-    stat = _read(f"/proc/{pid}/stat")
-    started = stat[stat.rindex(")") + 2 :].split()[19] if ")" in stat else "?"
-    home = " ".join(re.findall(r"KNARR_STATE_DIR=\S+", _read(f"/proc/{pid}/environ")))
-    name = _read(f"/proc/{pid}/comm")
-    return f"{pid} (since tick {started}) {name}: {command} {home} {_read(f'/proc/{pid}/cgroup')}"
 
 
 def _mounts() -> Iterator[str]:
-    for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
-        fields = line.split()
-        yield f"{fields[4]} ({fields[fields.index('-') + 1]}, mount {fields[0]})"
+    return (f"{mount.target} ({mount.filesystem}, mount {mount.id})" for mount in procfs.mounts())
 
 
 def _network_namespaces() -> set[str]:
-    return {_namespace(pid) for pid in pids()} - {""}
+    return {_namespace(pid) for pid in procfs.pids()} - {""}
 
 
 def _namespace(pid: int) -> str:

@@ -23,7 +23,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import TABLE
 from ctl.local.state.settings import read_settings
-from knarr.linux import compat, netns
+from knarr.linux import compat, netns, procfs
 
 BOOT = """
 "$3" -I -S -c 'import _socket, sys; _socket.sethostname(sys.argv[1])' "$1"
@@ -168,8 +168,8 @@ def boot(name: str, address: str, directory: Path) -> Machine:
     if b"started" not in lines:
         raise LocalClusterError(f"machine {name} failed to start: {log.read_text().strip() or 'see ' + str(log)}")
     (parent,) = (int(line) for line in lines if line != b"started")
-    (child,) = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
-    process = identify(int(child))
+    (child,) = procfs.children(parent)
+    process = identify(child)
     assert process is not None, "it has just reported that it started"
     return Machine(name, address, directory, process)
 

@@ -7,7 +7,7 @@ import os
 import signal
 from contextlib import suppress
 
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ def write_pid(path: str, pid: int) -> None:
 def started_ticks(pid: int) -> int:
     """When a process started, in clock ticks since boot; 0 when there is none."""
     try:
-        return int(_stat(f"/proc/{pid}/stat")[19])
+        return procfs.Stat(pid).started_ticks
     except OSError:
         return 0
 
@@ -60,25 +60,17 @@ def activity(pid: int) -> tuple[float, bool]:
     CPU or the disk."""
     ticks, states = 0, ""
     with suppress(OSError):  # it has just exited
-        ticks = sum(int(field) for field in _stat(f"/proc/{pid}/stat")[11:13])
-        for thread in os.listdir(f"/proc/{pid}/task"):  # noqa: PTH208
+        ticks = procfs.Stat(pid).cpu_ticks
+        for thread in procfs.threads(pid):
             with suppress(OSError):
-                states += _stat(f"/proc/{pid}/task/{thread}/stat")[0]
-    return ticks / os.sysconf("SC_CLK_TCK"), "R" in states or "D" in states
-
-
-def _stat(path: str) -> list[str]:
-    """The fields of a ``stat`` file from the third on. Raises OSError."""
-    with open(path) as file:  # noqa: PTH123
-        text = file.read()
-    return text[text.rindex(")") + 2 :].split()
+                states += procfs.Stat(thread).state
+    return ticks / procfs.TICKS_PER_S, "R" in states or "D" in states
 
 
 def is_traced(pid: int) -> bool:
     """Whether a debugger is attached to a process."""
     try:
-        with open(f"/proc/{pid}/status") as file:  # noqa: PTH123
-            return "\nTracerPid:\t0\n" not in file.read()
+        return procfs.status(pid)["TracerPid"] != "0"
     except OSError:
         return False
 
@@ -86,11 +78,9 @@ def is_traced(pid: int) -> bool:
 def environment(pid: int) -> dict[str, str]:
     """The environment that a process was started with; empty when it cannot be seen."""
     try:
-        with open(f"/proc/{pid}/environ", "rb") as file:  # noqa: PTH123
-            words = os.fsdecode(file.read()).split("\0")
+        return procfs.environment(pid)
     except OSError:
         return {}
-    return {name: value for name, equals, value in (word.partition("=") for word in words) if equals}
 
 
 def size_of(log: str) -> int:

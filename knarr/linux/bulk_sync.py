@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.files import fsync
+from knarr.linux import procfs
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, openat2
 
@@ -94,5 +95,5 @@ def _start_writing(fd: int) -> None:
 
 def _unwritten_bytes() -> int:
     """How much data of the whole host is waiting for a disk."""
-    rows = (line.split() for line in Path("/proc/meminfo").read_text().splitlines())
-    return sum(int(row[1]) << 10 for row in rows if row[0] in ("Dirty:", "Writeback:"))
+    memory = procfs.meminfo()
+    return memory.get("Dirty", 0) + memory.get("Writeback", 0)

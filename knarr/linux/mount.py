@@ -4,6 +4,7 @@ import ctypes
 import errno
 import os
 
+from knarr.linux import procfs
 from knarr.linux.constants import (
     AT_EMPTY_PATH,
     AT_FDCWD,
@@ -110,12 +111,8 @@ def make_all_readonly(tree: int) -> None:
 def _remount_all_readonly(tree: int) -> None:
     """Before Linux 5.12: remount each mount that can be reached below ``tree``."""
     make_readonly(tree)
-    top = os.readlink(b"/proc/self/fd/%d" % tree) + b"/"
-    with open("/proc/thread-self/mountinfo", "rb") as lines:
-        points = [line.split(b" ")[4] for line in lines]
-    for point in points:
-        for character in b" \t\n\\":
-            point = point.replace(b"\\%03o" % character, bytes([character]))
+    top = os.readlink(f"/proc/self/fd/{tree}") + "/"
+    for point in [mount.target for mount in procfs.mounts("thread-self")]:
         if not point.startswith(top):
             continue
         try:

@@ -1,12 +1,13 @@
 """Find the process that holds a port, and describe it for error messages. Source: proc_net(5)."""
 
-import os
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
+
+from knarr.linux import procfs
 
 TABLES = {socket.IPPROTO_TCP: ("tcp", "0A"), socket.IPPROTO_UDP: ("udp", "07")}
 """The name of each protocol's table, and the state of a server's socket in it."""
@@ -82,7 +83,7 @@ def find_holder(protocol: int, address: str, port: int) -> Holder | None:
     if module == "ctl.outside" and not _shares_network(pid):  # it mirrors a port; the host's processes are hidden here
         return Holder("a program on the host", search)
     try:
-        program = Path(f"/proc/{pid}/comm").read_text().strip()
+        program = procfs.name(pid)
     except OSError:
         return Holder("another program", search)
     name, remedy = COMPONENTS.get(module, (program, STOP))
@@ -94,7 +95,7 @@ def process_of(inodes: set[int]) -> int:
     links = {f"socket:[{inode}]" for inode in inodes}
     if not links:
         return 0
-    for pid in sorted(int(entry.name) for entry in os.scandir("/proc") if entry.name.isdigit()):
+    for pid in sorted(procfs.pids()):
         if not links.isdisjoint(_descriptors(pid)):
             return pid
     return 0
@@ -114,7 +115,7 @@ def _descriptors(pid: int) -> Iterator[str]:
 def _module_of(pid: int) -> str:
     """The words after ``-m`` in a command line, such as ``control kubelet``; empty without any."""
     with suppress(OSError, ValueError):
-        words = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
+        words = procfs.command_line(pid)
         words = words[words.index("-m") + 1 :]
         return " ".join(words[:2] if words[:1] == ["control"] else words[:1])
     return ""

@@ -6,6 +6,8 @@
 import os
 import sys
 
+from knarr.linux import procfs
+
 ALL_IDS = 2**32 - 1
 
 
@@ -53,6 +55,5 @@ NO_CONTAINERS = "cannot run containers: root lacks CAP_SYS_ADMIN or CAP_NET_ADMI
 
 def may_isolate() -> bool:
     """Whether this process can create namespaces and networks. Root in an unprivileged container cannot."""
-    with open("/proc/self/status", "rb") as file:
-        effective = int(file.read().partition(b"\nCapEff:")[2].split()[0], 16)
+    effective = int(procfs.status("self")["CapEff"], 16)
     return bool(effective >> CAP_NET_ADMIN & effective >> CAP_SYS_ADMIN & 1)

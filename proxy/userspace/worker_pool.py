@@ -15,9 +15,9 @@ import sys
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
-from pathlib import Path
 from typing import Any
 
+from knarr.linux import procfs
 from knarr.subprocesses import Process, start, wait_for_exit
 from knarr.tasks import start_task
 
@@ -53,7 +53,7 @@ class CpuMonitor:
 
 def _idle_s() -> float:
     """The idle time of all CPUs since boot, in seconds (proc(5))."""
-    return float(Path("/proc/uptime").read_text().split()[1])
+    return procfs.uptime_s()[1]
 
 
 def start_worker(module: str) -> tuple[Process, socket.socket]:

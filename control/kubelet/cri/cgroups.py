@@ -7,11 +7,12 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
+from knarr.linux import procfs
 
-def hierarchies(mounts: Path = Path("/proc/self/mounts")) -> list[Path]:
+
+def hierarchies() -> list[Path]:
     """The mount points of every cgroup hierarchy, v1 and v2."""
-    rows = (line.split() for line in mounts.read_text(errors="surrogateescape").splitlines())
-    return [Path(fields[1]) for fields in rows if len(fields) > 2 and fields[2] in ("cgroup", "cgroup2")]
+    return [Path(mount.target) for mount in procfs.mounts() if mount.filesystem in ("cgroup", "cgroup2")]
 
 
 def remove(parent: str, roots: Iterable[Path]) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from control.api.formats import quantity
 from control.kubelet.decisions.hugepages import read_hugepages
+from knarr.linux import procfs
 from knarr.linux.architecture import architecture
 
 
@@ -36,7 +37,7 @@ def read_machine(storage: Path) -> Machine:
     disk = os.statvfs(storage)
     return Machine(
         cpus=len(os.sched_getaffinity(0)),
-        memory_bytes=_meminfo()["MemTotal"],
+        memory_bytes=procfs.meminfo()["MemTotal"],
         storage_bytes=disk.f_blocks * disk.f_frsize,
         hostname=platform.node(),
         machine_id=_text("/etc/machine-id") or _text("/var/lib/dbus/machine-id"),
@@ -70,7 +71,7 @@ def with_capacity(machine: Machine, capacity: Mapping[str, int]) -> Machine:
 def read_memory() -> tuple[int, int]:
     """(available, total), bytes. Available is what the kernel could give to new processes without swapping. Unlike the
     cgroups' numbers it includes all page cache that can be dropped."""
-    info = _meminfo()
+    info = procfs.meminfo()
     return info.get("MemAvailable", 0), info.get("MemTotal", 0)
 
 
@@ -98,13 +99,8 @@ def read_cpu() -> CpuTimes:
 
 def memory_used_bytes() -> int:
     """Memory that is not available to new processes, bytes."""
-    info = _meminfo()
+    info = procfs.meminfo()
     return info["MemTotal"] - info.get("MemAvailable", 0)
-
-
-def _meminfo() -> dict[str, int]:
-    lines = (line.split() for line in _text("/proc/meminfo").splitlines())
-    return {words[0].rstrip(":"): int(words[1]) * 1024 for words in lines if len(words) > 2}
 
 
 def _os_image() -> str:

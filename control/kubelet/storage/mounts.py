@@ -4,6 +4,7 @@ import errno
 import os
 from pathlib import Path
 
+from knarr.linux import procfs
 from knarr.linux.constants import MNT_DETACH, MS_BIND, MS_NODEV, MS_NOSUID, UMOUNT_NOFOLLOW
 from knarr.linux.mount import mount, umount2
 
@@ -52,8 +53,7 @@ def mount_points_in(directory: Path) -> list[Path]:
 
     This reads the kernel's mount table. Checking the entries themselves would block while an NFS server is down.
     """
-    rows = Path("/proc/self/mountinfo").read_bytes().splitlines()
-    points = {os.fsdecode(row.split(b" ")[4].decode("unicode_escape").encode("latin-1")) for row in rows}
+    points = {mount.target for mount in procfs.mounts()}
     return [entry for entry in directory.glob("*") if str(directory.resolve() / entry.name) in points]
 
 

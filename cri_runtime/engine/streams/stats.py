@@ -11,6 +11,7 @@ from cri_runtime.cgroups.files import read
 from cri_runtime.engine.errors import EngineError, Unsupported
 from cri_runtime.engine.model.views import timestamp
 from knarr import subprocesses
+from knarr.linux import procfs
 
 TICKS = os.sysconf("SC_CLK_TCK")
 TITLES = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]
@@ -133,23 +134,21 @@ def parse_ps(text: str, pids: list[int]) -> dict[str, Any]:
 def process_row(pid: int) -> list[str]:
     """A process as a row of ``ps -ef``; empty when it is gone. Source: proc(5)."""
     try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        cmdline = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
-        name = Path(f"/proc/{pid}/comm").read_text().strip()
+        stat, cmdline, name = procfs.Stat(pid), procfs.command(pid).strip(), procfs.name(pid)
         uid = Path(f"/proc/{pid}").stat().st_uid
     except OSError:
         return []
-    used = (int(fields[11]) + int(fields[12])) // TICKS
-    age = time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / TICKS
+    used = stat.cpu_ticks // TICKS
+    age = time.clock_gettime(time.CLOCK_BOOTTIME) - stat.started_ticks / TICKS
     started = time.localtime(time.time() - age)
     minutes, seconds = divmod(used, 60)
     return [
         _user(uid),
         str(pid),
-        fields[1],
+        str(stat.parent),
         str(int(100 * used / age) if age > 0 else 0),
         time.strftime("%H:%M" if age < 86400 else "%b%d", started),
-        "?" if fields[4] == "0" else f"pts/{int(fields[4]) & 0xFF}",
+        f"pts/{stat.terminal & 0xFF}" if stat.terminal else "?",
         f"{minutes // 60:02d}:{minutes % 60:02d}:{seconds:02d}",
         cmdline or f"[{name}]",
     ]

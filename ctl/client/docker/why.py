@@ -1,13 +1,11 @@
 """``ctl why`` for Docker containers: collects what ``control.insight.docker`` needs from the engine and from /proc."""
 
 import socket
-import struct
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from pathlib import Path
 
 from google.protobuf.json_format import ParseDict
 
@@ -19,13 +17,13 @@ from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.streams import has_single_id
 from ctl.lib.errors import CtlError
 from knarr import single_id
+from knarr.linux import procfs
+from knarr.linux.port_holder import servers
 from protos.knarr import insight_pb2 as pb
 from protos.knarr.node_pb2 import InspectResponse
 
 CONTAINERS_MAX = 200
 LOG_LINES = 50
-LISTENING = "0A"
-"""The state of a listening socket in /proc/net/tcp."""
 
 
 def explain(engine: Client, name: str) -> pb.WhyResponse:
@@ -108,20 +106,11 @@ def _diagnose(engine: Client, container: Container) -> InspectResponse | None:
 
 def _read_sockets(container: Container) -> list[tuple[str, int]] | None:
     """The listening TCP sockets; None if the engine's process ID is not that of the container in this PID namespace."""
-    directory, sockets = Path(f"/proc/{container.state['Pid']}"), []
+    pid = container.state["Pid"]
     try:
-        if container.details["Id"] not in (directory / "mountinfo").read_text(errors="replace"):
+        if container.details["Id"] not in procfs.read(pid, "mountinfo"):
             return None
-        for family, table in ((socket.AF_INET, directory / "net/tcp"), (socket.AF_INET6, directory / "net/tcp6")):
-            if not table.exists():
-                continue
-            for line in table.read_text().splitlines()[1:]:
-                _, local, _, state, *_ = line.split()
-                address, port = local.split(":")
-                words = (int(address[start : start + 8], 16) for start in range(0, len(address), 8))
-                text = socket.inet_ntop(family, b"".join(struct.pack("=I", word) for word in words))
-                if state == LISTENING and text != "127.0.0.11":  # Docker's DNS server
-                    sockets.append((text.removeprefix("::ffff:"), int(port, 16)))
     except OSError:
         return None
-    return sockets
+    listening = servers(socket.IPPROTO_TCP, str(pid))
+    return [(address, port) for address, port, _ in listening if address != "127.0.0.11"]  # not Docker's DNS server

@@ -24,6 +24,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.settings import Settings
 from knarr import tunnels
+from knarr.linux import procfs
 from knarr.linux.constants import MNT_DETACH, RTPROT_PODS, UMOUNT_NOFOLLOW
 from knarr.linux.mount import umount2
 
@@ -99,10 +100,10 @@ def remove_pod_logs(layout: Layout) -> None:
 
 def _hierarchies() -> list[Path]:
     """Mount points of cgroup hierarchies, v1 and v2."""
-    fields = [*map(str.split, Path("/proc/self/mounts").read_text(errors="surrogateescape").splitlines())]
-    if any(mount[0] == NO_CGROUPS for mount in fields):  # it hides the host's, and goes away with the namespaces
+    mounts = procfs.mounts()
+    if any(mount.source == NO_CGROUPS for mount in mounts):  # it hides the host's, and goes away with the namespaces
         return []
-    return [Path(mount[1]) for mount in fields if mount[2] in ("cgroup", "cgroup2")]
+    return [Path(mount.target) for mount in mounts if mount.filesystem in ("cgroup", "cgroup2")]
 
 
 def leftovers(cluster: LocalCluster) -> Iterator[str]:
@@ -123,14 +124,7 @@ def leftovers(cluster: LocalCluster) -> Iterator[str]:
 
 def mounts_below(layout: Layout) -> list[Path]:
     """Mount points inside the cluster's directories, deepest first."""
-    lines = Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines()
-    points = [Path(_unescape(line.split()[4])) for line in lines]
+    points = [Path(mount.target) for mount in procfs.mounts()]
     roots = (layout.state_dir.resolve(), layout.run.resolve())
     inside = [point for point in points if any(point.is_relative_to(root) and point != root for root in roots)]
     return sorted(inside, key=lambda point: len(point.parts), reverse=True)
-
-
-def _unescape(text: str) -> str:
-    """Undo the escapes of mountinfo, which has blank, tab, newline and backslash as three octal digits."""
-    raw = os.fsencode(text)
-    return os.fsdecode(raw.decode("unicode_escape").encode("latin-1")) if b"\\" in raw else text

@@ -7,7 +7,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -18,7 +17,7 @@ from typing import Protocol
 from ctl.local.state.components import Component
 from ctl.local.state.layout import Layout
 from knarr.files import replace_file
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 from knarr.stored_records import from_stored
 
 TAIL_LINES = 15
@@ -42,36 +41,26 @@ class Process:
     def alive(self) -> bool:
         """Whether it still runs; a zombie does not."""
         stat = _stat(self.pid)
-        return stat is not None and stat.started_ticks == self.started_ticks and stat.state not in "ZX"
+        return stat is not None and stat.started_ticks == self.started_ticks and not stat.has_exited
 
     def uptime_s(self) -> float:
         """Seconds since the process started."""
-        up = float(Path("/proc/uptime").read_text().split()[0])
-        return max(0.0, up - self.started_ticks / os.sysconf("SC_CLK_TCK"))
+        up_s, _ = procfs.uptime_s()
+        return max(0.0, up_s - self.started_ticks / procfs.TICKS_PER_S)
 
     def memory_bytes(self) -> int:
         """Proportional set size: private pages, and a share of the pages that other processes use, too."""
         try:
-            rollup = Path(f"/proc/{self.pid}/smaps_rollup").read_text()
+            return procfs.sizes(self.pid, "smaps_rollup").get("Pss", 0)
         except OSError:
             return 0
-        return sum(int(line.split()[1]) << 10 for line in rollup.splitlines() if line.startswith("Pss:"))
 
 
-@dataclass(frozen=True)
-class _Stat:
-    state: str
-    parent: int
-    started_ticks: int
-
-
-def _stat(pid: int) -> _Stat | None:
+def _stat(pid: int) -> procfs.Stat | None:
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        return procfs.Stat(pid)
     except OSError:
         return None
-    fields = text[text.rindex(")") + 2 :].split()  # the name in parentheses may hold anything
-    return _Stat(state=fields[0], parent=int(fields[1]), started_ticks=int(fields[19]))
 
 
 def parent_of(pid: int) -> int:
@@ -82,7 +71,7 @@ def parent_of(pid: int) -> int:
 def identify(pid: int) -> Process | None:
     """The process that has ``pid`` now."""
     stat = _stat(pid)
-    return Process(pid, stat.started_ticks) if stat and stat.state not in "ZX" else None
+    return Process(pid, stat.started_ticks) if stat and not stat.has_exited else None
 
 
 def start(component: Component, layout: Layout) -> "Started":
@@ -193,27 +182,23 @@ def read_pid_file(path: Path) -> Process | None:
 
 def pids() -> Iterator[int]:
     """The pids of all processes."""
-    return (int(name) for name in os.listdir("/proc") if name.isdigit())  # noqa: PTH208 - names are all it takes
+    return iter(procfs.pids())
 
 
 def command_line(pid: int) -> Sequence[str]:
     """The command line of a process; empty if it cannot be read."""
     try:
-        with open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:  # noqa: PTH123 - 'find' reads every process's
-            words = file.read().decode(sys.getfilesystemencoding()).rstrip("\0")  # a fork's is padded with zeros
-    except (OSError, UnicodeDecodeError):
+        return procfs.command_line(pid)
+    except OSError:
         return []
-    return words.split("\0") if words else []
 
 
 def variable(pid: int, name: str) -> str:
     """An environment variable with which a process has started; empty without it, or if that cannot be read."""
     try:
-        words = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+        return procfs.environment(pid).get(name, "")
     except OSError:
         return ""
-    prefix = os.fsencode(f"{name}=")
-    return next((os.fsdecode(word.removeprefix(prefix)) for word in words if word.startswith(prefix)), "")
 
 
 async def stop(process: Process, grace_s: float, first: signal.Signals = signal.SIGTERM) -> bool:

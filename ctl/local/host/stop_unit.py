@@ -16,6 +16,7 @@ from pathlib import Path
 from ctl.lib.defaults import rootless_user
 from ctl.local.host import systemd
 from ctl.local.state.layout import Layout
+from knarr.linux import procfs
 
 MANAGER = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager")
 NEEDED_UNITS = "network-online.target containerd.service"
@@ -62,11 +63,13 @@ def can_leave_session() -> bool:
     if rootless_user() or not systemd.RUNNING.is_dir():
         return False
     try:
-        groups = Path("/proc/self/cgroup").read_text()
+        groups = procfs.cgroups("self").values()
         is_on_host = all(Path(f"/proc/self/ns/{kind}").samefile(f"/proc/1/ns/{kind}") for kind in ("net", "mnt"))
     except OSError:
         return False
-    return is_on_host and (":/user.slice/" in groups or "/knarr-docker.service\n" in groups)
+    return is_on_host and any(
+        path.startswith("/user.slice/") or path.endswith("/knarr-docker.service") for path in groups
+    )
 
 
 def leave_session(layout: Layout, supervisor_pid: int) -> None:

@@ -18,6 +18,7 @@ from ctl.lib.defaults import rootless_user
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
 from knarr.files import replace_file
+from knarr.linux import procfs
 
 IS_USER_UNIT = bool(rootless_user())
 CONFIG = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))  # noqa: PTH111 - Path may raise
@@ -189,10 +190,9 @@ def start(layout: Layout) -> None:
 def contains_process(layout: Layout, pid: int) -> bool:
     """Whether a process belongs to the cluster's unit."""
     try:
-        groups = Path(f"/proc/{pid}/cgroup").read_text()
+        return any(path.endswith(f"/{unit_name(layout)}") for path in procfs.cgroups(pid).values())
     except OSError:
         return False
-    return any(line.endswith(f"/{unit_name(layout)}") for line in groups.splitlines())
 
 
 def systemctl(*words: str) -> None:

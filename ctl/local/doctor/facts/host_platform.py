@@ -15,6 +15,7 @@ from ctl.local.doctor.facts.kernel import PROC, Kernel, read_sysctl
 from ctl.local.doctor.facts.parsing import FactUnavailable
 from ctl.local.host.port_forwarder import start as outside
 from ctl.local.host.rootless import apparmor, cgroup, id_mapping
+from knarr.linux import procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
 
@@ -51,9 +52,9 @@ class Platform(Kernel):
         return by_systemd or any(mount.target == "/etc/hosts" for mount in self.mounts)
 
     def _is_chroot(self) -> bool:
-        """Whether / is not a mount point, or is a mount that PID 1 sees elsewhere. The fields are ID and target."""
+        """Whether / is not a mount point, or is a mount that PID 1 sees elsewhere."""
         own, first = (
-            {line.split()[0]: line.split()[4] for line in _text(PROC / pid / "mountinfo").splitlines()}
+            {mount.id: mount.target for mount in procfs.parse_mounts(_text(PROC / pid / "mountinfo"))}
             for pid in ("self", "1")
         )
         return not any(target == "/" and first.get(mount, "/") == "/" for mount, target in own.items())

@@ -4,6 +4,8 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from knarr.linux import procfs
+
 
 class FactUnavailable(Exception):
     """A fact cannot be determined; the message has the reason."""
@@ -19,13 +21,7 @@ class Mount(NamedTuple):
 
 def parse_mounts(mountinfo: str) -> list[Mount]:
     """All mounts. A mount that covers another one comes later. Source: proc(5), mountinfo."""
-    mounts = []
-    for line in mountinfo.splitlines():
-        before, _, after = line.partition(" - ")
-        target, options = before.split()[4:6]
-        filesystem, _, super_options = after.split(" ")[:3]
-        mounts.append(Mount(_unescape(target), filesystem, frozenset((*options.split(","), *super_options.split(",")))))
-    return mounts
+    return [Mount(mount.target, mount.filesystem, frozenset(mount.options)) for mount in procfs.parse_mounts(mountinfo)]
 
 
 def mount_of(path: str, mounts: Iterable[Mount]) -> Mount:
@@ -35,10 +31,6 @@ def mount_of(path: str, mounts: Iterable[Mount]) -> Mount:
         raise FactUnavailable(f"{path} is not on any visible mount")
     # Among mounts with the same target, max takes the first. The caller has sorted them.
     return max(above, key=lambda mount: len(mount.target.rstrip("/")))
-
-
-def _unescape(text: str) -> str:
-    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)
 
 
 def parse_config(text: str) -> dict[str, str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from cri_runtime.cgroups.v2 import TOP_LEAF
 from ctl.local.host.stop_unit import MANAGER
 from ctl.local.state.errors import LocalClusterError
+from knarr.linux import procfs
 
 TOP = Path("/sys/fs/cgroup")
 NEEDED = "memory"
@@ -35,8 +36,7 @@ def scope_command(unit: str) -> list[str]:
 
 def scope_of(pid: int) -> Path:
     """The directory of the scope in which a process of the cluster runs."""
-    lines = Path(f"/proc/{pid}/cgroup").read_text().splitlines()
-    directory = TOP / next(line for line in lines if line.startswith("0::")).removeprefix("0::/")
+    directory = TOP / procfs.cgroups(pid)[""].removeprefix("/")
     return directory.parent if directory.name == TOP_LEAF else directory
 
 

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ctl.local.state.errors import LocalClusterError
+from knarr.linux import procfs
 
 Ranges = list[tuple[int, int]]
 """The first ID on the host and the number of IDs, for each range."""
@@ -48,7 +49,7 @@ def mapping(own: int, ranges: Ranges) -> list[int]:
 def subordinate_ranges() -> dict[str, Ranges]:
     """The user's subordinate IDs, for "uid" and "gid". Empty unless both kinds are granted, and newuidmap and
     newgidmap are installed and may gain their privileges."""
-    if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text(errors="replace"):
+    if procfs.status("self").get("NoNewPrivs") == "1":
         return {}
     name = str(os.geteuid())
     with suppress(KeyError):

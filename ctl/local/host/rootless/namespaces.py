@@ -59,7 +59,7 @@ from ctl.local.state.owned_files import check_unused
 from knarr import stop_plan
 from knarr.disk_reserve import make_room
 from knarr.files import make_directory
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 from knarr.linux import constants as linux
 from knarr.linux.host_access import SHIFT
 from knarr.linux.mount import mount, mount_sysfs
@@ -227,7 +227,7 @@ def _stop_pods(supervisors: Iterable[Process]) -> None:
 
 def _name_of(pid: int) -> str:
     with suppress(OSError):
-        return Path(f"/proc/{pid}/comm").read_text(errors="replace").removesuffix("\n")
+        return procfs.name(pid)
     return ""
 
 

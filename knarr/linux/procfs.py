@@ -1,0 +1,142 @@
+"""Reads what /proc reports about processes, mounts and memory. Source: proc(5).
+
+A process is a pid, "self", "thread-self" or "PID/task/TID". Each function raises OSError if it is gone or hidden.
+Names and paths may have any bytes, so they are decoded as file names are. Supervisors load this module, which therefore
+imports only ``os``.
+"""
+
+import os
+
+TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+
+
+def read(process: int | str, file: str) -> str:
+    """The text of a file of a process. With "" as the process, that of a file of the host."""
+    with open(f"/proc/{process}/{file}", "rb", buffering=0) as opened:
+        return os.fsdecode(opened.read())
+
+
+def _lines(text: str) -> list[str]:
+    return [line for line in text.split("\n") if line]  # splitlines would also split at characters of names
+
+
+def pids() -> list[int]:
+    """All visible processes."""
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+
+
+def threads(pid: int) -> list[str]:
+    """The threads of a process, in the form that the other functions take."""
+    return [f"{pid}/task/{tid}" for tid in os.listdir(f"/proc/{pid}/task")]
+
+
+def children(pid: int) -> list[int]:
+    """The children of all threads of a process."""
+    return [int(child) for thread in threads(pid) for child in read(thread, "children").split()]
+
+
+def name(pid: int) -> str:
+    """The short name that ``ps`` and ``top`` show."""
+    return _printable(read(pid, "comm").removesuffix("\n"))
+
+
+def command_line(pid: int) -> list[str]:
+    """The arguments; none for a zombie or a kernel thread."""
+    text = read(pid, "cmdline").rstrip("\0")  # a process that has rewritten them pads them with zeros
+    return text.split("\0") if text else []
+
+
+def command(pid: int) -> str:
+    """The command line as text for a user."""
+    return _printable(" ".join(command_line(pid)))
+
+
+def _printable(text: str) -> str:
+    return os.fsencode(text).decode(errors="replace")
+
+
+def environment(pid: int) -> dict[str, str]:
+    """The variables with which a process has started."""
+    words = (word.partition("=") for word in read(pid, "environ").split("\0"))
+    return {key: value for key, equals, value in words if equals}
+
+
+class Stat:
+    """The file ``stat``. ``started_ticks`` distinguishes a process from a later one with the same pid."""
+
+    def __init__(self, process: int | str) -> None:
+        # The second field is the name in parentheses, which may itself contain blanks and parentheses.
+        fields = dict(enumerate(read(process, "stat").rpartition(")")[2].split(), start=3))
+        self.state, self.parent, self.terminal = fields[3], int(fields[4]), int(fields[7])
+        self.has_exited = self.state in "ZX"
+        self.cpu_ticks = int(fields[14]) + int(fields[15])
+        self.reaped_cpu_ticks = int(fields[16]) + int(fields[17])
+        self.started_ticks = int(fields[22])
+        self.command_line_addresses = range(int(fields[48]), int(fields[49]))
+
+
+def status(process: int | str, file: str = "status") -> dict[str, str]:
+    """A file with lines of the form ``NAME: VALUE``."""
+    lines = (line.partition(":") for line in _lines(read(process, file)))
+    return {key: value.strip() for key, _, value in lines}
+
+
+def sizes(process: int | str, file: str) -> dict[str, int]:
+    """The amounts of memory in such a file, in bytes."""
+    values = {key: value.removesuffix(" kB") for key, value in status(process, file).items() if value.endswith(" kB")}
+    return {key: int(value) << 10 for key, value in values.items() if key != "Name"}
+
+
+def meminfo() -> dict[str, int]:
+    """The host's memory, in bytes."""
+    return sizes("", "meminfo")
+
+
+def uptime_s() -> tuple[float, float]:
+    """The time since boot, and the idle time of all CPUs together."""
+    up, idle = read("", "uptime").split()
+    return float(up), float(idle)
+
+
+def cgroups(process: int | str) -> dict[str, str]:
+    """The path of its cgroup in each hierarchy, by the controllers of that. The key of cgroup v2 is ""."""
+    lines = (line.split(":", 2) for line in _lines(read(process, "cgroup")))
+    return {controllers: path for _, controllers, path in lines}
+
+
+class Mount:
+    """A line of ``mountinfo``. ``options`` are those of the mount, and then those of its file system."""
+
+    def __init__(self, line: str) -> None:
+        before, _, after = line.partition(" - ")
+        number, _, _, _, target, options, *propagation = before.split(" ")
+        self.filesystem, source, filesystem_options = after.split(" ", 2)
+        self.id, self.target, self.source = int(number), _unescape(target), _unescape(source)
+        self.options = f"{options},{filesystem_options}".split(",")
+        self.is_shared = any(field.startswith("shared:") for field in propagation)
+
+    def option(self, key: str) -> str:
+        """The value of an option; empty without it."""
+        return next((_unescape(text[len(key) + 1 :]) for text in self.options if text.startswith(f"{key}=")), "")
+
+
+def mounts(process: int | str = "self") -> list[Mount]:
+    """The mounts that a process sees. One that covers another comes later."""
+    return parse_mounts(read(process, "mountinfo"))
+
+
+def parse_mounts(mountinfo: str) -> list[Mount]:
+    """The mounts in the text of such a file. Pure."""
+    return [Mount(line) for line in _lines(mountinfo)]
+
+
+def mount_id(fd: int) -> int:
+    """The ID of the mount that an open file is on."""
+    return int(status("self", f"fdinfo/{fd}")["mnt_id"])
+
+
+def _unescape(text: str) -> str:
+    if "\\" in text:
+        for character in " \t\n,\\":  # the backslash comes last, or it would begin new escapes
+            text = text.replace(f"\\{ord(character):03o}", character)
+    return text
