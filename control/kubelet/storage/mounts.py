@@ -57,13 +57,12 @@ def mount_points_in(directory: Path) -> list[Path]:
     return [entry for entry in directory.glob("*") if str(directory.resolve() / entry.name) in points]
 
 
-def _mount_id(path: Path) -> str:
+def _mount_id(path: Path) -> int:
     descriptor = os.open(path, os.O_PATH)
     try:
-        lines = Path(f"/proc/self/fdinfo/{descriptor}").read_text().splitlines()
+        return procfs.mount_id(descriptor)
     finally:
         os.close(descriptor)
-    return next(line for line in lines if line.startswith("mnt_id:"))
 
 
 def unmount(target: Path) -> None:
