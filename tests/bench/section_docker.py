@@ -71,7 +71,7 @@ def run(rounds: int, seconds: float) -> Section:
         project.mkdir()
         (project / "compose.yaml").write_text(PROJECT)
         (project / "Dockerfile").write_text(DOCKERFILE)
-        daemons = _start_ours(stack, path / "knarr"), _start_dockerd(stack, path / "docker")
+        daemons = _start_ours(stack, path / "knarr"), start_dockerd(stack, path / "docker")
         archive = path / "base.tar"
         ctl = [PYTHON, "-m", "ctl", f"--runtime-endpoint=unix://{daemons[0].base}/cri.sock", "image"]
         daemons[0].run(*ctl, "from-host", "busybox", "--tag", "base")
@@ -92,7 +92,7 @@ def _start_ours(stack: ExitStack, base: Path) -> Daemon:
     return _start(stack, command, Daemon(base, "cri_runtime.engine"))
 
 
-def _start_dockerd(stack: ExitStack, base: Path) -> Daemon:
+def start_dockerd(stack: ExitStack, base: Path) -> Daemon:
     command = [*stack.enter_context(network_namespace()), str(shutil.which("dockerd")), f"-Hunix://{base}/docker.sock"]
     command += [f"--data-root={base}/data", f"--exec-root={base}/exec", f"--pidfile={base}/pid"]
     stack.callback(subprocess.run, ["umount", f"{base}/exec/netns/default"], capture_output=True)
