@@ -17,6 +17,7 @@ from control.controllers.network.gateway import GatewayController
 from control.controllers.network.ingress import IngressController
 from control.controllers.network.load_balancer import ServiceLBController
 from control.controllers.nodes.ipam import NodeIPAMController
+from control.controllers.portability import PortabilityController
 from knarr.rpc.tls import TLS
 
 
@@ -48,6 +49,7 @@ async def serve(args: argparse.Namespace) -> None:
             ServiceLBController(env, args.load_balancer_cidr, is_alone=True),
             IngressController(env),
             GatewayController(env),
+            PortabilityController(env),
             NodeIPAMController(env, args.cluster_cidr),
             ProxyAccessController(env),
             PublishedListsController(env),

@@ -28,6 +28,7 @@ from control.controllers.network.load_balancer import ServiceLBController
 from control.controllers.network.mirroring import MirroringController
 from control.controllers.nodes.ipam import NodeIPAMController
 from control.controllers.nodes.lifecycle import EVICTION_TIMEOUT_S, GRACE_S, NodeController
+from control.controllers.portability import PortabilityController
 from control.controllers.storage.attachments import AttachmentController
 from control.controllers.storage.claims import ClaimController
 from control.controllers.storage.ephemeral import EphemeralVolumeController
@@ -111,6 +112,7 @@ def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
         ServiceLBController(env, args.load_balancer_cidr),
         IngressController(env),
         GatewayController(env),
+        PortabilityController(env),
         NodeController(env, args.node_monitor_grace_period, args.pod_eviction_timeout),
         *([AccountController(env, args.root_ca_file.read_text())] if args.root_ca_file else []),
         *([CertificateController(env, *_ca_files(args))] if args.cluster_signing_key_file else []),

@@ -9,9 +9,10 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from control.api.formats.selectors import from_message
 from control.api.meta import ApiObject
 from control.api.storage import claims
+from control.api.support import portability
+from control.api.support.portability import DNS_NAMESPACE, DNS_PORT
 from control.insight import network_policies, remedies
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
@@ -19,20 +20,15 @@ from control.insight.formatting import Step, because, kind_name
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import networking_v1_pb2 as networking
 
-DNS_NAMESPACE = {"kubernetes.io/metadata.name": "kube-system"}
-DNS_POD = {"k8s-app": "kube-dns"}
-DNS_PORT = 53
-
 
 def check_pod(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
     """Add what would keep a running pod from working on another cluster."""
     policies = network_policies.selecting(pod, "Egress", cluster)
-    if policies and not pod.spec.hostNetwork and pod.spec.dnsPolicy.startswith("ClusterFirst"):
+    if policies and portability.uses_cluster_dns(pod):
         checks.warnings += _dns_warning(policies, cluster)
-    users = [spec.securityContext.runAsUser or pod.spec.securityContext.runAsUser for spec in pod.spec.containers]
-    if any(users) and not pod.spec.securityContext.HasField("fsGroup") and not pod.spec.initContainers:
+    if user := portability.user_without_volume_access(pod):
         for name in list(claims.used_by(pod))[:1]:
-            text = f"On many other clusters, user {max(users)} cannot write to claim {name}, because a new volume "
+            text = f"On many other clusters, user {user} cannot write to claim {name}, because a new volume "
             checks.reasons.append(because(f"{text}belongs to root. Set securityContext.fsGroup."))
 
 
@@ -69,12 +65,7 @@ def recreate(deployment: ApiObject) -> Step:
 def check_backend(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
     """Warn if the policies of a pod behind an Ingress or a route admit no client from another namespace."""
     policies = network_policies.selecting(pod, "Ingress", cluster)
-    sources = [getattr(rule, "from") for policy in policies for rule in policy.spec.ingress]
-    is_open = any(
-        not peers or any(peer.HasField("namespaceSelector") or peer.HasField("ipBlock") for peer in peers)
-        for peers in sources
-    )
-    if policies and not is_open:
+    if policies and not portability.admits_other_namespaces(policies):
         text = f"on clusters whose ingress controller runs in another namespace, {network_policies.names(policies)} "
         step = remedies.manifest(policies[0], cluster, "add a rule with a namespaceSelector for that controller")
         checks.warnings.append(Issue(f"{text}would block its requests", [step]))
@@ -91,32 +82,9 @@ def check_policy(
 
 
 def _dns_warning(policies: Sequence[networking.NetworkPolicy], cluster: ClusterView) -> Iterator[Issue]:
-    namespace = policies[0].metadata.namespace
-    if not any(_allows_dns(rule, namespace, cluster) for policy in policies for rule in policy.spec.egress):
+    if not portability.allows_dns(policies, cluster.peek("namespaces", "kube-system")):
         text = f"DNS lookups would fail on other clusters: no egress rule of {network_policies.names(policies)} "
         yield Issue(f"{text}allows UDP port 53 in kube-system (knarr always allows DNS)", [_allow_dns(policies[0])])
-
-
-def _allows_dns(rule: networking.NetworkPolicyEgressRule, namespace: str, cluster: ClusterView) -> bool:
-    system = cluster.peek("namespaces", "kube-system")
-    labels = DNS_NAMESPACE | dict(system.metadata.labels if system is not None else {})
-
-    def has_port(port: networking.NetworkPolicyPort) -> bool:
-        is_in_range = port.port.intVal <= DNS_PORT <= (port.endPort or port.port.intVal)
-        return port.protocol == "UDP" and (not port.HasField("port") or port.port.strVal == "dns" or is_in_range)
-
-    def has_peer(peer: networking.NetworkPolicyPeer) -> bool:
-        if peer.HasField("ipBlock"):  # the addresses of another cluster are not known
-            return bool(rule.ports) or (
-                peer.ipBlock.cidr.endswith(("/0", "/8")) and not getattr(peer.ipBlock, "except")
-            )
-        if peer.HasField("podSelector") and not from_message(peer.podSelector).matches(DNS_POD):
-            return False
-        if peer.HasField("namespaceSelector"):
-            return from_message(peer.namespaceSelector).matches(labels)
-        return namespace == "kube-system"
-
-    return (not rule.ports or any(map(has_port, rule.ports))) and (not rule.to or any(map(has_peer, rule.to)))
 
 
 def _allow_dns(policy: networking.NetworkPolicy) -> Step:

@@ -10,10 +10,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from control.api.pods.staticpods import is_mirror
+from control.api.support.leniencies import Leniency
 from control.client import Client, Informer
 from control.kubelet.config.settings import DEFAULTS, Settings
 from control.kubelet.cri.pleg import Listener
-from control.kubelet.decisions.admission import check_supported, rejection, resize_refusal
+from control.kubelet.decisions.admission import check_supported, overcommits, rejection, resize_refusal
 from control.kubelet.decisions.eviction.ranking import pressure_rejection
 from control.kubelet.decisions.resize import PendingResize
 from control.kubelet.housekeeping.housekeeper import Housekeeper
@@ -135,6 +136,8 @@ class Kubelet:
             worker.refuse(message)
         elif rejected := check_supported(pod, self._settings.unsafe_sysctls) or rejection(pod, others, allocatable):
             worker.refuse(rejected.message, rejected.reason)
+        elif overcommits(pod, others, allocatable):
+            self.services.recorder.not_portable(pod, Leniency.CRITICAL_POD, f"node {pod.spec.nodeName}")
 
     def _admit_resize(self, pod: core.Pod) -> PendingResize | None:
         return resize_refusal(pod, self._others(pod), node_allocatable(self.reporter.identity, self.reporter.machine))

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
+from control.api.support.leniencies import REASON, Leniency
 from control.kubelet.cri.keyring import credentials
 from control.kubelet.cri.pullrecords import PullRecords
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
@@ -144,6 +145,7 @@ class Images:
         node = await self._fetch(name) if self._fetch is not None else ""
         if node and (present := await self._find(name, auths)) is not None:
             record_event("Normal", "Pulled", f'Container image "{name}" copied from node {node}')
+            record_event("Warning", REASON, Leniency.IMAGE_COPY.describe(f"image {name}"))
         return present
 
     async def _pull(

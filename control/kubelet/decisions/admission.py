@@ -52,18 +52,33 @@ def rejection(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[st
 
     Critical pods are never rejected for lack of resources.
     """
-    node = NodeInfo(pod.spec.nodeName)
-    for other in others:
-        node.add(record_of(other))
-    if not is_critical(pod):
-        requested = {"pods": 1, **pod_requests(pod)}
-        used = {**node.requested, "pods": len(node.pods)}
-        for name, text in allocatable.items():
-            if 0 < requested.get(name, 0) > (capacity := amount(name, text)) - used.get(name, 0):
-                numbers = f"requested: {requested[name]}, used: {used.get(name, 0)}, capacity: {capacity}"
-                return Rejection(f"OutOf{name}", f"Node didn't have enough resource: {name}, {numbers}")
+    node = _node_with(others)
+    if not is_critical(pod) and (shortage := _shortage(pod, node, allocatable)):
+        return shortage
     if reasons := node_ports(pod, record_of(pod), node):
         return Rejection("NodePorts", f"Predicate NodePorts failed: {reasons[0]}")
+    return None
+
+
+def overcommits(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> bool:
+    """Whether ``pod`` is admitted only because it is critical."""
+    return is_critical(pod) and _shortage(pod, _node_with(others), allocatable) is not None
+
+
+def _node_with(pods: Iterable[core.Pod]) -> NodeInfo:
+    node = NodeInfo("")
+    for pod in pods:
+        node.add(record_of(pod))
+    return node
+
+
+def _shortage(pod: core.Pod, node: NodeInfo, allocatable: Mapping[str, str]) -> Rejection | None:
+    requested = {"pods": 1, **pod_requests(pod)}
+    used = {**node.requested, "pods": len(node.pods)}
+    for name, text in allocatable.items():
+        if 0 < requested.get(name, 0) > (capacity := amount(name, text)) - used.get(name, 0):
+            numbers = f"requested: {requested[name]}, used: {used.get(name, 0)}, capacity: {capacity}"
+            return Rejection(f"OutOf{name}", f"Node didn't have enough resource: {name}, {numbers}")
     return None
 
 

@@ -1,0 +1,114 @@
+"""The portability controller: records an event for a pod that depends on a leniency of knarr's nodes."""
+
+from collections.abc import Iterator
+
+from control.api import meta
+from control.api.formats.selectors import from_labels, from_message
+from control.api.meta import ApiObject
+from control.api.storage import claims
+from control.api.support import portability
+from control.api.support.leniencies import Leniency
+from control.client.informer import latest
+from control.controllers.controller import Controller, Environment
+from control.controllers.workloads.ownership import is_active
+from control.scheduler.affinity import required_fits
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s import networking_v1_pb2 as networking
+
+POLICY_DELAY_S = 0.5
+"""A policy that denies everything is often applied just before those with the exceptions."""
+
+Findings = Iterator[tuple[Leniency, str]]
+
+
+class PortabilityController(Controller):
+    """Checks a pod when it gets a node or other labels, and when the network of its namespace changes."""
+
+    name = "portability"
+    workers = 1
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.pods, self.nodes = env.informer(core.Pod), env.informer(core.Node)
+        self.claims, self.namespaces = env.informer(core.PersistentVolumeClaim), env.informer(core.Namespace)
+        self._preassigned: set[str] = set()  # the keys of new pods that have bypassed the scheduler
+        self.pods.add_index("used claims", _claim_keys)
+        self.pods.add_handler(self._pod_changed)
+        for kind in (networking.NetworkPolicy, networking.Ingress, core.Service):
+            env.informer(kind).add_handler(self._network_changed)
+
+    def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
+        if new is None or not new.spec.nodeName:
+            return
+        if old is None and not new.status.conditions:
+            self._preassigned.add(meta.key(new))
+        if old is None or not old.spec.nodeName or old.metadata.labels != new.metadata.labels:
+            self.queue.add(meta.key(new))
+
+    def _network_changed(self, old: ApiObject | None, new: ApiObject | None) -> None:
+        namespace = latest(old, new).metadata.namespace
+        if self.env.in_namespace(networking.NetworkPolicy, namespace):
+            for pod in self.env.in_namespace(core.Pod, namespace):
+                self.queue.add_after(meta.key(pod), POLICY_DELAY_S)
+
+    async def sync(self, key: str) -> None:
+        """Record the events of pod ``key``."""
+        pod, is_preassigned = self.pods.get(key), key in self._preassigned
+        self._preassigned.discard(key)
+        if pod is None or not pod.spec.nodeName or not is_active(pod):
+            return
+        findings = (*self._check_spec(pod, is_preassigned), *self._check_claims(pod), *self._check_policies(pod))
+        for leniency, subject in findings:
+            self.recorder.not_portable(pod, leniency, subject)
+
+    def _check_spec(self, pod: core.Pod, is_preassigned: bool) -> Findings:
+        node = self.nodes.get(pod.spec.nodeName)
+        if is_preassigned and node is not None and not required_fits(pod, node.metadata.labels, pod.spec.nodeName):
+            yield Leniency.NODE_NAME, f"node {pod.spec.nodeName}"
+        for container in (*pod.spec.initContainers, *pod.spec.containers):
+            if container.lifecycle.stopSignal:
+                yield Leniency.STOP_SIGNAL, f"container {container.name}"
+
+    def _check_claims(self, pod: core.Pod) -> Findings:
+        for key in _claim_keys(pod):
+            claim = self.claims.get(key)
+            if claim is None or claim.metadata.annotations.get(claims.PROVISIONER) != claims.NODE_DISK:
+                continue
+            subject = f"claim {claim.metadata.name}"
+            if portability.user_without_volume_access(pod):
+                yield Leniency.VOLUME_OWNER, subject
+            is_shared = sum(map(is_active, self.pods.by_index("used claims", key))) > 1
+            is_colocated = pod.spec.affinity.HasField("podAffinity")
+            if is_shared and not is_colocated and list(claim.spec.accessModes) == ["ReadWriteOnce"]:
+                yield Leniency.SHARED_VOLUME, subject
+
+    def _check_policies(self, pod: core.Pod) -> Findings:
+        egress, ingress = self._policies(pod, "Egress"), self._policies(pod, "Ingress")
+        system = self.namespaces.get("kube-system")
+        if egress and portability.uses_cluster_dns(pod) and not portability.allows_dns(egress, system):
+            yield Leniency.DNS_POLICY, f"network policy {egress[0].metadata.name}"
+        if ingress and not portability.admits_other_namespaces(ingress) and self._is_ingress_backend(pod):
+            yield Leniency.INGRESS_POLICY, f"network policy {ingress[0].metadata.name}"
+
+    def _policies(self, pod: core.Pod, direction: str) -> list[networking.NetworkPolicy]:
+        return [
+            policy
+            for policy in sorted(self.env.in_namespace(networking.NetworkPolicy, pod.metadata.namespace), key=meta.key)
+            if direction in policy.spec.policyTypes
+            and from_message(policy.spec.podSelector).matches(pod.metadata.labels)
+        ]
+
+    def _is_ingress_backend(self, pod: core.Pod) -> bool:
+        names = set()
+        for ingress in self.env.in_namespace(networking.Ingress, pod.metadata.namespace):
+            paths = (path for rule in ingress.spec.rules for path in rule.ingressRuleValue.http.paths)
+            names |= {ingress.spec.defaultBackend.service.name, *(path.backend.service.name for path in paths)}
+        return any(
+            from_labels(service.spec.selector).matches(pod.metadata.labels)
+            for service in self.env.in_namespace(core.Service, pod.metadata.namespace)
+            if service.metadata.name in names and service.spec.selector
+        )
+
+
+def _claim_keys(pod: core.Pod) -> list[str]:
+    return [f"{pod.metadata.namespace}/{name}" for name in claims.used_by(pod)]
