@@ -6,6 +6,7 @@ import re
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from itertools import islice
 from typing import Any, Protocol
 
 from control.api import errors
@@ -18,6 +19,7 @@ from knarr.rpc.tls import default_context
 
 SERVICES, SLICES = by_name("services"), by_name("endpointslices")
 SERVICE_LABEL = "kubernetes.io/service-name"
+CAS_TRIED_MAX = 8
 CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
 
 
@@ -56,6 +58,14 @@ def load_ca_bundle(bundle: bytes) -> ssl.SSLContext:
     if context is None:
         raise ValueError("unable to load root certificates: the caBundle has no certificate in PEM format")
     return context
+
+
+def trust_candidates(bundle: bytes) -> list[bytes]:
+    """The bundles to try in turn, until one verifies the server: the whole one, then each further CA on its own.
+
+    Of several CAs with the same name, as during a rotation, OpenSSL tries only the first.
+    """
+    return [bundle, *(match[0] for match in islice(CERTIFICATE.finditer(bundle), 1, CAS_TRIED_MAX))]
 
 
 def service_address(feed: Feed, namespace: str, name: str, port: int) -> tuple[str, int]:

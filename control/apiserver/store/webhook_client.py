@@ -5,12 +5,11 @@ import posixpath
 import ssl
 from contextlib import suppress
 from functools import lru_cache
-from itertools import islice
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from control.api.serialization.scalars import JSON
-from control.apiserver.store.backends import CERTIFICATE, load_ca_bundle, service_address
+from control.apiserver.store.backends import load_ca_bundle, service_address, trust_candidates
 from control.apiserver.store.feed import Feed
 from protos.k8s import apiextensions_v1_pb2 as apiextensions
 
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
     from protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook, WebhookClientConfig
 
 REVIEW, BETA_REVIEW = "admission.k8s.io/v1", "admission.k8s.io/v1beta1"
-CAS_TRIED_MAX = 8
 RESPONSE_BYTES_MAX = 16 << 20
 RESPONSE_FIELDS = {"allowed": bool, "status": dict, "patch": str, "warnings": list, "auditAnnotations": dict}
 
@@ -83,19 +81,15 @@ class WebhookClient:
         return data
 
     async def _post(self, url: str, bundle: bytes, options: dict[str, Any]) -> Any:
-        """Send a request to a server that any CA of the bundle has signed.
-
-        Of several CAs with the same name, as during a rotation, OpenSSL tries only the first. So after a failed
-        handshake, when nothing has been sent yet, each CA is tried on its own.
-        """
+        """Send a request to a server that any CA of the bundle has signed. A failed handshake has sent nothing."""
         from aiohttp import ClientConnectorCertificateError
 
         try:
             return await self._session.post(url, ssl=_tls_context(bundle), **options)
         except ClientConnectorCertificateError:
-            for certificate in islice(CERTIFICATE.finditer(bundle), 1, CAS_TRIED_MAX):
+            for certificate in trust_candidates(bundle)[1:]:
                 with suppress(ClientConnectorCertificateError, ValueError):
-                    return await self._session.post(url, ssl=_tls_context(certificate[0]), **options)
+                    return await self._session.post(url, ssl=_tls_context(certificate), **options)
             raise
 
     def _address(self, client: "WebhookClientConfig | apiextensions.WebhookClientConfig") -> tuple[str, str]:

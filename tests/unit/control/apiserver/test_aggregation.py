@@ -222,6 +222,21 @@ async def test_a_new_api_service_is_in_discovery_as_soon_as_it_responds(
     assert (await client.get(APIService, NAME)).status.conditions[0].message == "all checks passed"
 
 
+async def test_any_of_several_cas_with_one_name_may_have_signed(
+    cluster: Cluster, authority: Any, tmp_path: Path
+) -> None:
+    previous = type(authority)(tmp_path / "previous").ca.read_bytes()
+    for bundle, status in ((previous, "False"), (previous + authority.ca.read_bytes(), "True")):
+        await cluster.client.patch(APIService, NAME, {"spec": {"caBundle": base64.b64encode(bundle).decode()}})
+
+        async def has_status(status: str = status) -> bool:
+            return (await cluster.client.get(APIService, NAME)).status.conditions[0].status == status
+
+        await until_async(has_status)
+    async with cluster.http.get("/apis/wardle.example.com/v1alpha1") as response:
+        assert response.status == 200
+
+
 def test_identity_headers_carry_all_user_attributes() -> None:
     user = User("web", ("pods",), uid="1", extra={"authentication.kubernetes.io/pod-name": ["web-0"]})
     assert identity_headers(user) == [
