@@ -49,6 +49,7 @@ class ControlPlane:
             self.directory = directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="knarr-suite-")))
             self.port, store_port = free_port(), free_port()
             self.url, store = f"https://127.0.0.1:{self.port}", f"http://127.0.0.1:{store_port}"
+            self.store = store
             self.ca, _ = write_certificate(directory / "apiserver", "CN=localhost")
             self.admin = write_certificate(directory / "admin", "CN=admin,O=system:masters")
             public, private = write_certificate(directory / "sa-signer", "CN=sa", is_rsa=True)
@@ -64,7 +65,8 @@ class ControlPlane:
                 stack,
                 "kube-apiserver",
                 *("--allow-privileged=true", "--authorization-mode=RBAC", "--bind-address=127.0.0.1"),
-                *(f"--cert-dir={directory}", f"--client-ca-file={self.admin[0]}", f"--etcd-servers={store}"),
+                *(f"--cert-dir={directory}", f"--client-ca-file={self.admin[0]}"),
+                *[f"--etcd-servers={store}"] * all("--etcd-servers" not in flag for flag in self._flags),
                 *("--disable-admission-plugins=ServiceAccount", f"--secure-port={self.port}"),
                 *(f"--service-account-issuer={self.url}/", f"--service-account-key-file={public}"),
                 *(f"--service-account-signing-key-file={private}", "--service-cluster-ip-range=10.0.0.0/24"),

@@ -1,0 +1,123 @@
+"""Objects that a release has stored, and that the current rules refuse, can still be read, changed and deleted."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+from support import releases
+from support.envtest import ControlPlane
+from support.waiting import until
+
+APPLY, MERGE = "application/apply-patch+yaml", "application/merge-patch+json"
+DEFINITION = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/boats.sea.example"
+BOAT, POD = "/apis/sea.example/v1/boats/old", "/api/v1/namespaces/default/pods/old"
+SCALER = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers/old"
+BINDING = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings/old"
+MANIFESTS = """
+- apiVersion: apiextensions.k8s.io/v1
+  kind: CustomResourceDefinition
+  metadata: {name: boats.sea.example}
+  spec:
+    group: sea.example
+    scope: Cluster
+    names: {kind: Boat, plural: boats}
+    versions:
+    - name: v1
+      served: true
+      storage: true
+      schema:
+        openAPIV3Schema:
+          type: object
+          properties:
+            crew:
+              type: integer
+              x-kubernetes-validations: [{rule: self < 9, messageExpression: "'too many: ' + string(self)"}]
+            cargo: {type: object, x-kubernetes-embedded-resource: true, x-kubernetes-preserve-unknown-fields: true}
+            log: {type: object, x-kubernetes-preserve-unknown-fields: true}
+- apiVersion: sea.example/v1
+  kind: Boat
+  metadata: {name: old}
+  crew: 2
+  cargo: {apiVersion: v1, kind: Crate, metadata: {labels: {no good: a}}}
+  log: {monday: {wind: 3}, tuesday: {wind: 4}}
+- apiVersion: v1
+  kind: Pod
+  metadata: {name: old}
+  spec:
+    os: {name: windows}
+    securityContext: {runAsUser: 1}
+    volumes: [{name: work, emptyDir: {}}]
+    containers:
+    - name: app
+      image: app
+      lifecycle: {stopSignal: SIGTERM}
+      resources: {requests: {cpu: 100u}}
+      env: [{name: A, valueFrom: {fileKeyRef: {volumeName: work, path: env, key: A}}}]
+- apiVersion: autoscaling/v2
+  kind: HorizontalPodAutoscaler
+  metadata: {name: old}
+  spec: {maxReplicas: 2, scaleTargetRef: {kind: Deployment, name: api}}
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: ValidatingAdmissionPolicyBinding
+  metadata: {name: old}
+  spec: {policyName: absent, validationActions: [Audit], paramRef: {name: a/b, parameterNotFoundAction: Allow}}
+"""
+OBJECTS = dict(zip((DEFINITION, BOAT, POD, SCALER, BINDING), yaml.safe_load(MANIFESTS), strict=True))
+
+
+def apply(plane: ControlPlane, path: str, obj: dict, manager: str = "owner") -> tuple[int, dict]:
+    return plane.request("PATCH", f"{path}?fieldManager={manager}", obj, APPLY)[:2]
+
+
+@pytest.fixture
+def upgraded(assets: Path, tmp_path: Path) -> Iterator[ControlPlane]:
+    """The current API server, on the store in which that of the release has applied the objects."""
+    variables = {"PYTHONPATH": str(releases.unpack(releases.WITH_SNAPSHOTS, tmp_path)), "XDG_CACHE_HOME": str(tmp_path)}
+    argv = [sys.executable, "-m", "ctl", "envtest"]
+    released = Path(subprocess.check_output(argv, env=os.environ | variables, cwd=tmp_path, text=True).strip())
+    with ControlPlane(released, **variables) as old:
+        for path, obj in OBJECTS.items():
+            until(lambda path=path: old.request("GET", path.rpartition("/")[0])[0] == 200, path)
+            assert apply(old, path, obj)[0] == 201, path
+        with ControlPlane(assets, f"--etcd-servers={old.store}") as new:
+            yield new
+
+
+def test_objects_of_a_release_stay_usable(upgraded: ControlPlane) -> None:
+    for path, obj in OBJECTS.items():
+        assert upgraded.request("POST", path.rpartition("/")[0], obj)[0] == 422, path
+        stored = upgraded.call("GET", path)
+        code, labeled, _ = upgraded.request("PATCH", path, {"metadata": {"labels": {"a": "b"}}}, MERGE)
+        assert code == 200 and labeled.get("spec") == stored.get("spec"), labeled
+        if path == BINDING:  # the release has recorded the members of this reference, which is now atomic
+            assert (
+                apply(
+                    upgraded,
+                    path,
+                    obj | {"spec": {"paramRef": {"name": "c", "parameterNotFoundAction": "Deny"}}},
+                    "rival",
+                )[0]
+                == 409
+            )
+        if path != BOAT:
+            code, applied = apply(upgraded, path, obj)
+            assert code == 200 and applied["spec"] == stored["spec"], applied
+
+    boat = OBJECTS[BOAT]
+    assert apply(upgraded, BOAT, boat | {"log": {"monday": {"wind": 9}}}, "rival")[0] == 409
+    assert "too many: 10" in apply(upgraded, BOAT, boat | {"crew": 10})[1]["message"]
+    assert apply(upgraded, BOAT, boat | {"crew": 3, "log": {"monday": {"wind": 5}}})[1]["log"] == {
+        "monday": {"wind": 5}
+    }
+
+    added = {"name": "v2", "served": True, "storage": False, "schema": {"openAPIV3Schema": {"type": "object"}}}
+    versions = [*OBJECTS[DEFINITION]["spec"]["versions"], added]
+    assert upgraded.request("PATCH", DEFINITION, {"spec": {"versions": versions}}, MERGE)[0] == 200
+
+    for path in reversed(OBJECTS):
+        upgraded.call("DELETE", path)
+        until(lambda path=path: upgraded.request("GET", path)[0] == 404, path)
