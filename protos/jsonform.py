@@ -60,7 +60,13 @@ WORDS: dict[str, Words] = {
         "granular": {"list_type": "struct-granular"},
         **NAMED,
     },
-    "map": {**ALWAYS, "atomic": {"list_type": "map-atomic"}, "granular": {"list_type": "map-granular"}, **NAMED},
+    "map": {
+        **ALWAYS,
+        "atomic": {"list_type": "map-atomic"},
+        "granular": {"list_type": "map-granular"},
+        **ENUM,
+        **NAMED,
+    },
     "list": {
         **ALWAYS,
         "merge": {"strategy": "merge"},
@@ -177,7 +183,7 @@ def _default_form(message: DescriptorProto, field: FieldDescriptorProto, kind: s
 def _parse_marker(word: str, kind: str) -> tuple[str, str]:
     """Return the key in WORDS that matches a marker, and the marker's argument."""
     for name in WORDS[kind]:
-        if match := re.fullmatch(re.sub("[A-Z]+", r"(\\S+(?:, \\S+)*)", name), word):
+        if match := re.fullmatch(re.sub("[A-Z]+", r"(.+)" if name in ENUM else r"(\\S+(?:, \\S+)*)", name), word):
             return name, "".join(match.groups()).replace(", ", ",")
     raise BadComment(f'"{word}" is not valid for a {kind} field; expected {"; ".join(WORDS[kind])}')
 

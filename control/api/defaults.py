@@ -13,6 +13,7 @@ from control.api.kind import Kind, load
 from control.api.kinds import by_message
 from control.api.pods.qos import RESOURCES
 from control.api.pods.resources import HUGE_PAGES, container_total, text_of
+from control.api.serialization.fields import enum_of
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
@@ -324,6 +325,8 @@ def default_service(service: core.Service) -> None:
         _set_if_absent(spec, allocateLoadBalancerNodePorts=True)
     if spec.type in ("ClusterIP", "NodePort", "LoadBalancer"):
         _set_if_absent(spec, internalTrafficPolicy="Cluster")
+    elif spec.type == "ExternalName" and spec.internalTrafficPolicy in enum_of(spec, "internalTrafficPolicy"):
+        spec.ClearField("internalTrafficPolicy")
 
 
 def default_endpoints(endpoints: core.Endpoints) -> None:

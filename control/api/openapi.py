@@ -127,7 +127,7 @@ class _Schemas:
     def _property(self, field: Field) -> Schema:
         value = self._add(class_of(field.message).DESCRIPTOR) if field.message else SCALARS[field.scalar]
         if field.enum:
-            value = value | {"enum": [*field.enum]}
+            value = value | {"enum": sorted(field.enum)}
         map_type = field.list_type.partition("-")[2]
         extensions: Schema = {MAP_TYPE: map_type} if map_type else {}
         if field.map:

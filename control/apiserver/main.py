@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from control.api import errors
+from control.api.admission.normalization import FEATURE_GATES
 from control.api.formats import quantity
 from control.apiserver.admission import plugins
 from control.apiserver.auth.authorization import authorize_path
@@ -86,6 +87,7 @@ class Options:
     """The settings of an apiserver. ``listen`` uses ``tls`` (None: plaintext); ``insecure_listen`` never does.
 
     ``is_standalone`` is for the server of a test suite, which has no nodes and so no classes and no cluster DNS.
+    Like Kubernetes, it drops the fields of feature gates that are disabled by default, except ``enabled_gates``.
     """
 
     store_endpoints: tuple[str, ...]
@@ -111,6 +113,7 @@ class Options:
     admission_plugins: Collection[str] = plugins.IN_CLUSTER
     controllers: Collection[str] = CONTROLLERS
     is_standalone: bool = False
+    enabled_gates: frozenset[str] = frozenset()
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -418,6 +421,9 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
             storage, feed, allocator, EventLeases(storage), signer, options.admission_plugins, counts_quotas
         )
         registry.marks_pods_first = options.is_standalone
+        registry.pod_ranges.are_exclusive = not options.is_standalone
+        if options.is_standalone:
+            registry.admission.disabled_gates = frozenset(FEATURE_GATES) - options.enabled_gates
         registry.store, registry.client_ca = etcd, options.tls.ca if options.tls else None
         registry.auditor, registry.retention_s = options.auditor, max(options.retention.history_s, INTERVAL_S)
         registry.auditor.fairness = Fairness(feed, options.seats) if options.seats else None

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from control.api.checks.field_errors import FieldErrors
+from control.api.pods.apparmor import APPARMOR_CONTAINER
 from control.api.pods.references import containers_of
-from control.api.validation.pod import APPARMOR
 from protos.k8s import core_v1_pb2 as core
 
 LABEL = "pod-security.kubernetes.io/"
@@ -163,7 +163,7 @@ def _host_process(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
 
 
 def _apparmor_annotations(annotations: Mapping[str, str]) -> Iterator[str]:
-    profiles = sorted((key, value) for key, value in annotations.items() if key.startswith(APPARMOR))
+    profiles = sorted((key, value) for key, value in annotations.items() if key.startswith(APPARMOR_CONTAINER))
     safe = ("", "runtime/default")
     if bad := [
         f'{key}="{value}"' for key, value in profiles if value not in safe and not value.startswith("localhost/")

@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from control.api.checks.names import label_value
 from control.api.formats import quantity
+from control.api.pods.apparmor import APPARMOR_CONTAINER, annotated_profile
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
@@ -47,7 +49,6 @@ BYTES = ("memory", "ephemeral-storage")
 SECCOMP = 'non-functional in v1.27+; use the "seccompProfile" field instead'
 SECCOMP_POD = "seccomp.security.alpha.kubernetes.io/pod"
 SECCOMP_CONTAINER = "container.seccomp.security.alpha.kubernetes.io/"
-APPARMOR_CONTAINER = "container.apparmor.security.beta.kubernetes.io/"
 NO_SELECTOR = "a null labelSelector results in matching no pod"
 
 
@@ -108,6 +109,7 @@ def _placement(spec: core.PodSpec, at: str) -> Iterator[str]:
     for index, preferred in enumerate(required.preferredDuringSchedulingIgnoredDuringExecution):
         path = f"{node}.preferredDuringSchedulingIgnoredDuringExecution[{index}].preference"
         yield from deprecated_term_labels(path, preferred.preference)
+        yield from _invalid_values(path, preferred.preference)
     for index, spread in enumerate(spec.topologySpreadConstraints):
         path = f"{at}.topologySpreadConstraints[{index}]"
         if spread.topologyKey in DEPRECATED_LABELS:
@@ -123,6 +125,13 @@ def _placement(spec: core.PodSpec, at: str) -> Iterator[str]:
             if not weighted.podAffinityTerm.HasField("labelSelector"):
                 term_path = f"{path}.preferredDuringSchedulingIgnoredDuringExecution[{index}].podAffinityTerm"
                 yield f"{term_path}.labelSelector: {NO_SELECTOR}"
+
+
+def _invalid_values(at: str, term: core.NodeSelectorTerm) -> Iterator[str]:
+    for index, expression in enumerate(term.matchExpressions):
+        for number, value in enumerate(expression.values):
+            for problem in label_value(value):
+                yield f"{at}.matchExpressions[{index}].values[{number}]: {value} is invalid, {problem}"
 
 
 def deprecated_term_labels(at: str, term: core.NodeSelectorTerm) -> Iterator[str]:
@@ -146,8 +155,13 @@ def _container(
     seccomp, apparmor = f"{SECCOMP_CONTAINER}{container.name}", f"{APPARMOR_CONTAINER}{container.name}"
     if seccomp in annotations and not context.HasField("seccompProfile"):
         yield f"{annotated_at}[{seccomp}]: {SECCOMP}"
-    has_profile = context.HasField("appArmorProfile") or spec.securityContext.HasField("appArmorProfile")
-    if apparmor in annotations and not has_profile:
+    # A pod, unlike a template, has already received the field from the annotation.
+    has_own = context.HasField("appArmorProfile") and "template." in at
+    if (
+        apparmor in annotations
+        and not has_own
+        and annotated_profile(annotations, container.name) != spec.securityContext.appArmorProfile
+    ):
         yield f'{annotated_at}[{apparmor}]: deprecated since v1.30; use the "appArmorProfile" field instead'
     for name in BYTES:
         yield from fractions(f"{at}.resources.limits", container.resources.limits, (name,))

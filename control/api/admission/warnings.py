@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from control.api.admission import podwarnings
 from control.api.checks import names
 from control.api.custom.definitions import deprecation
+from control.api.formats.quantity import resource_value
 from control.api.kind import Kind, load
 from control.api.networking.ingress import CLASS
 from control.api.networking.ingress_annotations import AccessError, ignored_annotations, restrictions
@@ -22,8 +23,9 @@ if TYPE_CHECKING:
     from control.api.meta import ApiObject
     from protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
     from protos.k8s.batch_v1_pb2 import CronJob, Job
+    from protos.k8s.discovery_v1_pb2 import EndpointSlice
     from protos.k8s.networking_v1_pb2 import Ingress
-    from protos.k8s.storage_v1_pb2 import CSIDriver
+    from protos.k8s.storage_v1_pb2 import CSIDriver, StorageClass
 
 IN_NAMES = "this is used in Pod names and hostnames, which can result in surprising behavior"
 IN_HOSTNAME = "this is used in the Pod's hostname, which can result in surprising behavior"
@@ -122,6 +124,10 @@ def volume_warnings(volume: core.PersistentVolume, is_new: bool) -> Iterator[str
     for index, term in enumerate(volume.spec.nodeAffinity.required.nodeSelectorTerms):
         yield from podwarnings.deprecated_term_labels(f"spec.nodeAffinity.required.nodeSelectorTerms[{index}]", term)
 
+    for name in ("cephfs", "photonPersistentDisk", "scaleIO", "storageos", "glusterfs", "rbd"):
+        if volume.spec.persistentVolumeSource.HasField(name):
+            yield f"spec.{podwarnings.DISPLAY_NAMES.get(name, name)}: {podwarnings.DEPRECATED_VOLUMES[name]}"
+
 
 def _use_instead(annotation: str, since: str, field: str) -> str:
     return f'metadata.annotations[{annotation}]: deprecated since {since}; use "{field}" attribute instead'
@@ -148,6 +154,8 @@ def service_warnings(service: core.Service, is_new: bool) -> Iterator[str]:
         yield 'spec.externalIPs is ignored when spec.type is "ExternalName"'
     if spec.type != "ExternalName" and spec.externalName:
         yield 'spec.externalName is ignored when spec.type is not "ExternalName"'
+    if spec.trafficDistribution == "PreferClose":
+        yield 'spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone"'
 
 
 def _address(at: str, text: str) -> Iterator[str]:
@@ -187,3 +195,41 @@ def driver_warnings(driver: CSIDriver, is_new: bool) -> Iterator[str]:
     if is_new and driver.spec.tokenRequests and not driver.spec.HasField("serviceAccountTokenInSecrets"):
         advice = "set to true to prevent possible logging of tokens in volume attributes"
         yield f"spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, {advice}"
+
+
+def storage_class_warnings(storage_class: StorageClass, is_new: bool) -> Iterator[str]:
+    """The warnings about a StorageClass."""
+    for index, term in enumerate(storage_class.allowedTopologies):
+        for number, expression in enumerate(term.matchLabelExpressions):
+            if advice := podwarnings.DEPRECATED_LABELS.get(expression.key):
+                yield f"allowedTopologies[{index}].matchLabelExpressions[{number}].key: {advice}"
+
+
+def secret_warnings(secret: core.Secret, is_new: bool) -> Iterator[str]:
+    """The warnings about a Secret."""
+    if secret.type == "kubernetes.io/tls":
+        for key, name in (("tls.crt", "certificate"), ("tls.key", "key")):
+            if b"-----BEGIN " not in secret.data.get(key, b""):
+                yield f"tls: failed to find any PEM data in {name} input"
+                return
+
+
+def node_warnings(node: core.Node, is_new: bool) -> Iterator[str]:
+    """The warnings about a Node."""
+    if node.spec.externalID:
+        yield "spec.externalID: this field is deprecated, and is unused by Kubernetes"
+
+
+def quota_warnings(quota: core.ResourceQuota, is_new: bool) -> Iterator[str]:
+    """The warnings about a ResourceQuota."""
+    hard = quota.spec.hard
+    for name in ("cpu", "memory", "ephemeral-storage") if is_new else ():
+        request, limit = f"requests.{name}" if f"requests.{name}" in hard else name, f"limits.{name}"
+        if request in hard and limit in hard and resource_value(hard, request) > resource_value(hard, limit):
+            yield f"ResourceQuota {request} ({hard[request].string}) should be less than {limit} ({hard[limit].string})"
+
+
+def endpoint_slice_warnings(endpoints: EndpointSlice, is_new: bool) -> Iterator[str]:
+    """The warnings about an EndpointSlice."""
+    if is_new and endpoints.addressType == "FQDN":
+        yield "spec.addressType: FQDN endpoints are deprecated"

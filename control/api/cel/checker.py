@@ -36,6 +36,12 @@ LITERALS = {
 """Functions that parse an argument. If the argument is a literal, the checker parses it in advance."""
 
 
+RESTRICTED = {"jsonpatch.escapeKey": "JSONPatch{}", "bind": "device"}
+"""Functions that exist only beside this variable: in mutating policies, and in device selectors."""
+ONLY_EVALUATED = ("isCanonical", "sign")
+"""Methods that Kubernetes documents but lacks. Expressions that an earlier release has stored may call them."""
+
+
 class CheckResult(NamedTuple):
     """The type of an expression, and the types and matching overloads of its nodes, by their ``id``."""
 
@@ -50,7 +56,7 @@ def check(text: str, variables: Scope) -> CheckResult:
 
     An entry of ``variables`` whose name ends in ``{}`` is a type of objects that the expression may construct.
     """
-    checker, tree = _Checker(), parse(text)
+    checker, tree = _Checker(variables), parse(text)
     type_ = Budget().run(checker.check, tree, variables)
     if checker.errors:
         raise ExpressionError("\n".join(format_error(text, *error) for error in sorted(checker.errors)[:ERRORS_MAX]))
@@ -60,7 +66,8 @@ def check(text: str, variables: Scope) -> CheckResult:
 class _Checker:
     """Collects ``errors`` with their offsets. An invalid subexpression becomes ``dyn``, so errors do not cascade."""
 
-    def __init__(self) -> None:
+    def __init__(self, variables: Scope) -> None:
+        self._unavailable = {name for name, variable in RESTRICTED.items() if variable not in variables}
         self.errors: list[tuple[int, str]] = []
         self.types: dict[int, Type] = {}
         self.overloads: dict[int, list[Overload]] = {}
@@ -133,7 +140,8 @@ class _Checker:
         if node.value == "format" and node.parts and node.parts[-1].kind == "list":
             node = node._replace(parts=(*node.parts[:-1], node.parts[-1]._replace(value="mixed")))
         types = [self.check(part, scope) for part in node.parts]
-        if node.value not in OVERLOADS:
+        is_withdrawn = node.kind == "method" and node.value in ONLY_EVALUATED
+        if node.value not in OVERLOADS or node.value in self._unavailable or is_withdrawn:
             return self._undeclared_error(node)
         results = []
         for overload in OVERLOADS[node.value]:
@@ -199,6 +207,8 @@ class _Checker:
 
     def _macro(self, node: Node, scope: Scope) -> Type:
         (macro, names), receiver = node.value, self.check(node.parts[0], scope)
+        if macro in self._unavailable:
+            return self._undeclared_error(node._replace(value="cel"))
         if macro in ("bind", "optMap", "optFlatMap"):
             value = receiver if macro == "bind" else self._expect(node, optional_of(Type("A")), receiver)["A"]
             body = self.check(node.parts[1], {**scope, names[0]: value})

@@ -4,7 +4,7 @@ A path is a string: ``spec.containers[0].name``. Source: apimachinery, util/vali
 """
 
 import json
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence, Sized
 from functools import cached_property
 from typing import Any
 
@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from control.api.errors import Cause
 from control.api.meta import equal
 from control.api.serialization.encode import encode
-from control.api.serialization.fields import enum_of
+from control.api.serialization.fields import fields_of
 
 ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t": r"\t", "\v": r"\v"}
 ESCAPES |= {'"': r"\"", "\\": r"\\"}
@@ -104,10 +104,16 @@ class FieldErrors:
             self.not_supported(path, value, supported, in_order)
 
     def enum(self, parent: str, message: Message, name: str) -> None:
-        """NotSupported when a field is set to a value that its enum does not have."""
-        value, path = getattr(message, name), f"{parent}.{name}"
-        if message.HasField(name) and value not in (supported := enum_of(message, name)):
-            self.not_supported(path, value, supported)
+        """NotSupported when a field has a value that is not in its enum. An optional field may be unset."""
+        field = fields_of(message.DESCRIPTOR).members[name][1]
+        value = getattr(message, field.name)
+        if value not in field.enum and (not field.pointer or message.HasField(field.name)):
+            self.not_supported(f"{parent}.{name}", value, field.enum, in_order=True)
+
+    def max_items(self, path: str, items: Sized, limit: int) -> None:
+        """TooMany when a list or map has more than ``limit`` items."""
+        if len(items) > limit:
+            self.too_many(path, len(items), limit)
 
     def name(self, path: str, name: str, rule: Callable[[str], Iterable[str]], detail: str = "") -> None:
         """Required, with ``detail``, when empty. Otherwise the name must satisfy ``rule``."""

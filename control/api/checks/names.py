@@ -22,7 +22,6 @@ CONFIG_KEY = re.compile(r"[-._a-zA-Z0-9]+")
 HEADER = re.compile("[-A-Za-z0-9]+")
 PERCENT = re.compile("[0-9]+%")
 URL_PATH = re.compile(r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+")
-PROTOCOLS = ("TCP", "UDP", "SCTP")
 
 
 def regex_error(rule: str, pattern: str, *examples: str) -> str:
@@ -243,8 +242,8 @@ def domain_path(text: str) -> list[str]:
 
 def ip(text: str) -> list[str]:
     """An IP address."""
-    if parse_address(text) is not None:
-        return []
+    if (address := parse_address(text)) is not None:
+        return ["must not be an IPv4-mapped IPv6 address"] if getattr(address, "ipv4_mapped", None) else []
     bare = re.sub(r"(^|\.)0+(?=\d)", r"\1", text)
     if bare != text and parse_address(bare) is not None:
         return ["must not have leading 0s"]

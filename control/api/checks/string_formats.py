@@ -7,6 +7,7 @@ import datetime
 import ipaddress
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from urllib.parse import urlsplit
 
 from control.api.checks import names
@@ -16,7 +17,20 @@ from knarr.units import parse_duration
 UUID = "(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?%s[0-9a-f]{3}-?%s[0-9a-f]{3}-?[0-9a-f]{12}"
 BASE64 = "[A-Za-z0-9+/]"
 COLOR = r"\s*(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])\s*"
-HOSTNAME = r"(?i)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*\.?"
+HOST_CHAR = r"[0-9\p{S}\p{L}]"
+HOSTNAME = rf"{HOST_CHAR}-?{HOST_CHAR}*|({HOST_CHAR}+(-+{HOST_CHAR}+)*\.)+\p{{L}}{{2,}}"
+HOUR_NS = 3600 * 10**9
+DURATION_UNITS = {
+    "ns|nano.*": 1,
+    "us|µs|micro.*": 10**3,
+    "ms|milli.*": 10**6,
+    "s|sec.*": 10**9,
+    "m|min.*": 60 * 10**9,
+    "h|hr|hour.*": HOUR_NS,
+    "d|day.*": 24 * HOUR_NS,
+    "w|wk|week.*": 7 * 24 * HOUR_NS,
+}
+DURATION_MAX = 1024
 
 
 def _parses(parse: Callable[[str], object]) -> Callable[[str], bool]:
@@ -34,6 +48,31 @@ def _parses(parse: Callable[[str], object]) -> Callable[[str], bool]:
 
 def _matches(pattern: str) -> Callable[[str], bool]:
     return lambda text: patterns.has_match(patterns.regex(f"^(?:{pattern})$"), text)
+
+
+def schema_duration(text: str) -> int:
+    """The nanoseconds of a duration in Go's syntax, or with words as in ``2 weeks 1d``. Raises ValueError."""
+    text = text[:DURATION_MAX]
+    with suppress(ValueError):
+        return parse_duration(text)
+    parts = [
+        int(count) * factor
+        for count, unit in re.findall(r"([0-9]++)\s*([a-zµ]+)", text.lower())
+        for pattern, factor in DURATION_UNITS.items()
+        if re.fullmatch(pattern, unit)
+    ]
+    if not parts:
+        raise ValueError(f"unable to parse {text} as duration")
+    return sum(parts)
+
+
+def _is_hostname(text: str) -> bool:
+    return len(text) <= 255 and max(map(len, text.split("."))) <= 63 and _matches(HOSTNAME)(text)
+
+
+def _date(text: str) -> None:
+    if datetime.date.fromisoformat(text).isoformat() != text:
+        raise ValueError("not of the form 2006-01-02")
 
 
 def _uri(text: str) -> None:
@@ -69,12 +108,12 @@ FORMATS: dict[str, Callable[[str], bool]] = {
     "byte": _matches(f"({BASE64}{{4}})*{BASE64}{{2}}(==|{BASE64}=|{BASE64}{{2}})"),
     "cidr": lambda text: not names.cidr(text),
     "creditcard": _is_card_number,
-    "date": _parses(lambda text: datetime.datetime.strptime(text, "%Y-%m-%d")),
+    "date": _parses(_date),
     "datetime": _parses(times.parse_rfc3339),
-    "duration": _parses(parse_duration),
+    "duration": _parses(schema_duration),
     "email": _matches(r"(.*<)?[^@<>\s]+@[^@<>\s]+>?"),
     "hexcolor": _matches("#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})"),
-    "hostname": lambda text: len(text) <= 255 and _matches(HOSTNAME)(text),
+    "hostname": _is_hostname,
     "ipv4": _parses(ipaddress.IPv4Address),
     "ipv6": lambda text: ":" in text and names.parse_address(text) is not None,
     "isbn": lambda text: _is_isbn10(text) or _is_isbn13(text),
@@ -83,6 +122,7 @@ FORMATS: dict[str, Callable[[str], bool]] = {
     "k8slongname": lambda text: not names.dns_subdomain(text),
     "k8sshortname": lambda text: not names.dns_label(text),
     "mac": _matches("(?i)[0-9a-f]{2}(:[0-9a-f]{2}){5,7}|[0-9a-f]{2}(-[0-9a-f]{2}){5,7}|[0-9a-f]{4}(.[0-9a-f]{4}){2,3}"),
+    "password": lambda text: True,
     "rgbcolor": _matches(rf"rgb\({COLOR},{COLOR},{COLOR}\)"),
     "ssn": _matches("[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}"),
     "uri": _parses(_uri),

@@ -8,9 +8,10 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any
 
-from control.api.cel.library.timestamps import duration, timestamp
+from control.api.cel.library.timestamps import timestamp
 from control.api.cel.types import BOOL, BYTES, DOUBLE, DURATION, DYN, INT, STRING, TIMESTAMP, Type, list_of, map_of
-from control.api.cel.values import KeyedList, unescape
+from control.api.cel.values import Duration, KeyedList, unescape
+from control.api.checks.string_formats import schema_duration
 from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
 from control.api.serialization.pruning import EMBEDDED, INT_OR_STRING
 from control.api.serialization.scalars import JSON
@@ -22,7 +23,7 @@ REQUEST_BYTES_MAX = 3 * 1024 * 1024
 SCALARS = {"boolean": BOOL, "integer": INT, "number": DOUBLE}
 FORMATS: dict[str, tuple[Type, Callable[[str], Any]]] = {
     "byte": (BYTES, base64.b64decode),
-    "duration": (DURATION, duration),
+    "duration": (DURATION, lambda text: Duration(schema_duration(text))),
     "date": (TIMESTAMP, lambda text: timestamp(f"{text}T00:00:00Z")),
     "date-time": (TIMESTAMP, timestamp),
 }

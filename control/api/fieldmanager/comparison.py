@@ -111,6 +111,8 @@ def _message_key(type_: Type, item: Any) -> str:
         value = item
         for inlined in members[name][0]:
             value = getattr(value, inlined)
+        if members[name][1].pointer and default is None and not value.HasField(members[name][1].name):
+            continue
         value = getattr(value, members[name][1].name)
         keys.append((name, value if value or default is None else default))
     return _format_key(tuple(keys))

@@ -205,6 +205,15 @@ def fit_to_type(type_: Type, fields: Tree) -> Tree:
     return pruned
 
 
+def reconcile(type_: Type, fields: Tree, within: Tree) -> Tree:
+    """Make the owner of a part of a value that has become atomic the owner of that value. Only looks ``within``."""
+    result = dict(fields)
+    for key in fields.keys() & within.keys() - {SELF}:
+        inner = type_.below(key[2:])
+        result[key] = {} if inner.kind == "atomic" else reconcile(inner, fields[key], within[key])
+    return result
+
+
 def merge(type_: Type, live: JSON, config: JSON) -> JSON:
     """Merge ``config`` into ``live``. List items take the order of ``config``."""
     if type_.kind == "atomic" or not live:

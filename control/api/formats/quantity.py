@@ -43,6 +43,16 @@ def kubernetes_error(text: str) -> str:
     return f"quantities must match the regular expression '{GO_PATTERN}'"
 
 
+def has_decimal_places(text: str) -> bool:
+    """Whether a quantity has digits after the point once its decimal suffix is applied: ``1.5Gi``, but not ``1.5G``."""
+    match = SYNTAX.fullmatch(text)
+    if match is None:
+        return False
+    suffix = match[3] or ""
+    exponent = int(suffix[1:]) if suffix[-1:].isdigit() else DECIMAL.get(suffix, 0)
+    return len(match[2].partition(".")[2]) > exponent
+
+
 def parse_uncapped(text: str) -> Fraction:
     """The same as ``parse``, but only a binary quantity is capped. Raises QuantityError."""
     value, notation = _read(text)

@@ -16,6 +16,7 @@ KINDS = (
         storage_path="apiextensions.k8s.io/customresourcedefinitions",
         defaults="control.api.defaults:default_definition",
         validation="control.api.validation.definitions:validate_definition",
+        warnings="control.api.validation.definitions:format_warnings",
         update_validation="control.api.validation.definitions:validate_definition_update",
         on_create="control.apiserver.admission.strategy:create_definition",
         on_update="control.apiserver.admission.strategy:update_definition",

@@ -11,6 +11,7 @@ KINDS = (
         namespaced=True,
         defaults="control.api.defaults:default_endpoint_slice",
         validation="control.api.validation.endpoints:validate_endpoint_slice",
+        warnings="control.api.admission.warnings:endpoint_slice_warnings",
         update_validation="control.api.validation.endpoints:validate_endpoint_slice_update",
         columns="NAME|ADDRESSTYPE=addressType|PORTS|ENDPOINTS|AGE",
         cells="control.api.printers.network:endpoint_slice_cells",

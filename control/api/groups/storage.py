@@ -12,6 +12,7 @@ KINDS = (
         namespaced=False,
         defaults="control.api.defaults:default_storage_class",
         validation="control.api.validation.storage:validate_storage_class",
+        warnings="control.api.admission.warnings:storage_class_warnings",
         update_validation="control.api.validation.storage:validate_storage_class_update",
         columns="NAME|PROVISIONER=provisioner|RECLAIMPOLICY=reclaimPolicy or Delete"
         "|VOLUMEBINDINGMODE=volumeBindingMode or Immediate|ALLOWVOLUMEEXPANSION=allowVolumeExpansion|AGE",

@@ -34,8 +34,8 @@ class Field:
     ``strategy`` and ``merge_key`` belong to strategic merge patches, ``list_type`` to server-side apply: atomic, set or
     ``map:`` and its keys for lists; map-atomic, map-granular, struct-atomic or struct-granular for others.
 
-    ``go_type`` is the name of the Go type of the field or its items, if it has its own. ``enum`` has the values that
-    Kubernetes publishes. ``default`` is the JSON of the value that an omitted key of a list item has.
+    ``go_type`` is the name of the Go type of the field or its items, if it has its own. ``enum`` has the valid values,
+    in the order in which errors list them. ``default`` is the JSON of the value that an omitted key of a list item has.
     """
 
     name: str

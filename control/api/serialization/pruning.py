@@ -33,6 +33,8 @@ def _prune(value: JSON, schema: dict[str, Any] | None, path: str, dropped: list[
             child_path = f"{path}.{key}" if path else key
             if schema.get(EMBEDDED) and key in META:
                 _prune_metadata(value[key], child_path, dropped)
+                if key == "metadata" and value[key] is None:
+                    value[key] = {}
             elif key in schema.get("properties", ()):
                 _prune(value[key], schema["properties"][key], child_path, dropped)
             elif "additionalProperties" in schema:
@@ -51,3 +53,5 @@ def _prune_metadata(value: JSON, path: str, dropped: list[str]) -> None:
         for key in unknown:
             del value[key]
         dropped += [f"{path}.{key}" for key in unknown]
+        for key in [key for key, item in value.items() if item in (None, "", {}, [])]:
+            del value[key]  # as in the metadata of any other object

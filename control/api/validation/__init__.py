@@ -31,6 +31,8 @@ DUPLICATE = "FieldValueDuplicate"
 BLOCKING = tuple(f"FieldValue{name}" for name in ("NotSupported", "Required", "TooLong", "TooMany", "TypeInvalid"))
 """Errors after which CEL rules do not run: their types and cost estimates rely on the schema."""
 ONLY_CHECKED_ON_CREATE = {
+    "ControllerRevision": ("data",),
+    "CustomResourceDefinition": ("metadata.name",),
     "PriorityClass": ("preemptionPolicy",),
     "ResourceClaim": ("spec",),
     "ServiceCIDR": ("spec",),
@@ -71,11 +73,18 @@ def validate_update(new: ApiObject, old: ApiObject, kind: Kind | None = None) ->
     errors = FieldErrors()
     validate_meta_update(new.metadata, old.metadata, errors)
     all_causes = validate(new, kind)
-    known = validate(old, kind) if all_causes else []
+    known = {*map(_without_version, validate(old, kind) if all_causes else ())}
     immutable = ONLY_CHECKED_ON_CREATE.get(kind.native, ())
-    errors.causes += [cause for cause in all_causes if cause not in known and not cause.field.startswith(immutable)]
+    errors.causes += [
+        cause for cause in all_causes if _without_version(cause) not in known and not cause.field.startswith(immutable)
+    ]
     load(kind.update_validation)(new, old, errors)
     return errors.causes
+
+
+def _without_version(cause: Cause) -> tuple[str, str]:
+    """An error without the position of a CRD's schema, which changes when a version is added."""
+    return cause.field.rpartition(".openAPIV3Schema")[2], cause.message
 
 
 def _validate_custom_update(

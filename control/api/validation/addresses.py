@@ -3,12 +3,15 @@
 import ipaddress
 
 from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
+from control.api.checks.field_errors import NULL, FieldErrors
 from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
 
 def validate_address(address: IPAddress, errors: FieldErrors) -> None:
     """Check the reference to the object that owns the address."""
+    if not address.spec.HasField("parentRef"):
+        errors.required("spec.parentRef")
+        return
     parent = address.spec.parentRef
     for name in ("resource", "name"):
         if not getattr(parent, name):
@@ -22,7 +25,7 @@ def validate_address(address: IPAddress, errors: FieldErrors) -> None:
 
 def validate_address_update(new: IPAddress, old: IPAddress, errors: FieldErrors) -> None:
     """``spec.parentRef`` is immutable."""
-    errors.immutable("spec.parentRef", new.spec.parentRef, old.spec.parentRef)
+    errors.immutable_field("parentRef", new.spec, old.spec)
 
 
 def validate_range(range_: ServiceCIDR, errors: FieldErrors) -> None:
@@ -48,4 +51,4 @@ def _not_canonical(text: str) -> list[str]:
 
 def validate_range_update(new: ServiceCIDR, old: ServiceCIDR, errors: FieldErrors) -> None:
     """``spec.cidrs`` is immutable, because services use addresses from the range."""
-    errors.immutable("spec.cidrs", [*new.spec.cidrs], [*old.spec.cidrs])
+    errors.immutable("spec.cidrs", [*new.spec.cidrs] or NULL, [*old.spec.cidrs])

@@ -5,6 +5,7 @@ from typing import Any
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
 from control.api.formats.quantity import QuantityError, parse
+from control.api.serialization.fields import enum_of
 from control.api.validation.references import validate_object_reference
 from control.api.validation.resources import validate_resource
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
@@ -17,7 +18,7 @@ METRICS = {
     "ContainerResource": "containerResource",
 }
 """The field of each metric type, in the order in which Kubernetes checks them."""
-TARGETS = ("Utilization", "Value", "AverageValue")
+TARGETS = enum_of(autoscaling.MetricTarget, "type")
 WINDOW_S_MAX, PERIOD_S_MAX = 3600, 1800
 
 
@@ -37,6 +38,9 @@ def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: Fie
         errors.invalid("spec.scaleTargetRef.apiVersion", target.apiVersion, "apiVersion must specify API group")
     for index, metric in enumerate(spec.metrics):
         _validate_metric(metric, f"spec.metrics[{index}]", errors)
+    if not spec.minReplicas and not any(metric.type in ("Object", "External") for metric in spec.metrics):
+        message = "must specify at least one Object or External metric to support scaling to zero replicas"
+        errors.forbidden("spec.metrics", message)
     for name in ("scaleUp", "scaleDown"):
         if spec.behavior.HasField(name):
             _validate_scaling(getattr(spec.behavior, name), f"spec.behavior.{name}", errors)
@@ -137,14 +141,12 @@ def _validate_scaling(rules: autoscaling.HPAScalingRules, path: str, errors: Fie
     if window_s > WINDOW_S_MAX:
         message = f"must be less than or equal to {WINDOW_S_MAX}"
         errors.invalid(f"{path}.stabilizationWindowSeconds", window_s, message)
-    if rules.selectPolicy not in ("Disabled", "Max", "Min"):
-        errors.not_supported(f"{path}.selectPolicy", rules.selectPolicy, ("Disabled", "Max", "Min"))
+    errors.enum(path, rules, "selectPolicy")
     if not rules.policies:
         errors.required(f"{path}.policies", "must specify at least one Policy")
     for index, policy in enumerate(rules.policies):
         at = f"{path}.policies[{index}]"
-        if policy.type not in ("Percent", "Pods"):
-            errors.not_supported(f"{at}.type", policy.type, ("Percent", "Pods"))
+        errors.enum(at, policy, "type")
         for name in ("value", "periodSeconds"):
             if getattr(policy, name) <= 0:
                 errors.invalid(f"{at}.{name}", getattr(policy, name), "must be greater than zero")

@@ -4,15 +4,11 @@ from cryptography import x509
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from control.api.serialization.fields import enum_of
+from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 
 APPROVED, DENIED, FAILED = "Approved", "Denied", "Failed"
-USAGES = (
-    *("signing", "digital signature", "content commitment", "key encipherment", "key agreement", "data encipherment"),
-    *("cert sign", "crl sign", "encipher only", "decipher only", "any", "server auth", "client auth", "code signing"),
-    *("email protection", "s/mime", "ipsec end system", "ipsec tunnel", "ipsec user", "timestamping", "ocsp signing"),
-    *("microsoft sgc", "netscape sgc"),
-)
+USAGES = enum_of(CertificateSigningRequestSpec, "usages")
 LIFETIME_S_MIN, SIGNER_MAX = 600, 571
 
 
@@ -32,13 +28,26 @@ def validate_request(request: CertificateSigningRequest, errors: FieldErrors) ->
     elif len(spec.signerName) > SIGNER_MAX:
         errors.too_long("spec.signerName", SIGNER_MAX)
     else:
-        errors.invalid_for_each("spec.signerName", spec.signerName, names.domain_path(spec.signerName))
+        errors.invalid_for_each("spec.signerName", spec.signerName, _signer_errors(spec.signerName))
     if spec.HasField("expirationSeconds") and spec.expirationSeconds < LIFETIME_S_MIN:
         message = f"may not specify a duration less than {LIFETIME_S_MIN} seconds (10 minutes)"
         errors.invalid("spec.expirationSeconds", spec.expirationSeconds, message)
     _validate_conditions(request, errors)
     if request.status.certificate and not _is_certificate(request.status.certificate):
         errors.invalid("status.certificate", None, "must contain one or more PEM blocks, all of type CERTIFICATE")
+
+
+def _signer_errors(name: str) -> list[str]:
+    domain, _, path = name.partition("/")
+    if name.count("/") != 1:
+        return ["must be a fully qualified domain and path of the form 'example.com/signer-name'"]
+    if name == "kubernetes.io/legacy-unknown":
+        return ["the legacy signerName is not allowed via this API version"]
+    problems = [
+        *names.dns_subdomain(domain),
+        *(problem for label in path.split(".") for problem in names.dns_subdomain(label)),
+    ]
+    return problems if "." in domain else [*problems, "should be a domain with at least two segments separated by dots"]
 
 
 def _validate_conditions(request: CertificateSigningRequest, errors: FieldErrors) -> None:
@@ -48,7 +57,7 @@ def _validate_conditions(request: CertificateSigningRequest, errors: FieldErrors
         if not condition.type:
             errors.required(f"{path}.type")
         is_decision = condition.type in (APPROVED, DENIED, FAILED)
-        errors.one_of(f"{path}.status", condition.status, ("True",) if is_decision else ("True", "False", "Unknown"))
+        errors.one_of(f"{path}.status", condition.status, ("True",) if is_decision else enum_of(condition, "status"))
         if condition.type in seen:
             errors.duplicate(f"{path}.type", condition.type)
         seen.add(condition.type)

@@ -5,13 +5,13 @@ from collections.abc import Sequence
 from control.api import meta
 from control.api.checks import names
 from control.api.checks.field_errors import NULL, FieldErrors, Verbatim
+from control.api.serialization.fields import enum_of
 from control.api.storage import claims
 from control.api.validation.objectmeta import validate_annotations, validate_labels, validate_selector
 from control.api.validation.resources import validate_positive
 from protos.k8s import core_v1_pb2 as core
 
-ACCESS_MODES = ("ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOncePod")
-VOLUME_MODES = ("Block", "Filesystem")
+ACCESS_MODES = enum_of(core.PersistentVolumeClaimSpec, "accessModes")
 IMMUTABLE_SPEC = (
     "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"
 )
@@ -45,8 +45,7 @@ def validate_claim_spec(spec: core.PersistentVolumeClaimSpec, path: str, errors:
     else:
         validate_positive(spec.resources.requests["storage"], f"{path}.resources[storage]", errors)
     validate_class(spec, "storageClassName", path, errors)
-    if spec.HasField("volumeMode") and spec.volumeMode not in VOLUME_MODES:
-        errors.not_supported(f"{path}.volumeMode", spec.volumeMode, VOLUME_MODES)
+    errors.enum(path, spec, "volumeMode")
     _validate_data(spec, path, errors)
     validate_class(spec, "volumeAttributesClassName", path, errors)
 
@@ -56,7 +55,7 @@ def validate_modes(modes: Sequence[str], path: str, errors: FieldErrors) -> None
     for mode in modes:
         if mode not in ACCESS_MODES:
             errors.not_supported(path, mode, ACCESS_MODES)
-    if "ReadWriteOncePod" in modes and {*modes} & {*ACCESS_MODES[:-1]}:
+    if "ReadWriteOncePod" in modes and len({*modes} & {*ACCESS_MODES}) > 1:
         errors.forbidden(path, "may not use ReadWriteOncePod with other access modes")
 
 
@@ -107,6 +106,7 @@ def validate_claim_update(
         if "storage" in new.spec.resources.requests:
             allowed.resources.requests["storage"].CopyFrom(new.spec.resources.requests["storage"])
     for name in mutable:
+        allowed.ClearField(name)
         if new.spec.HasField(name):
             setattr(allowed, name, getattr(new.spec, name))
     if not meta.equal(new.spec, allowed):
@@ -116,3 +116,8 @@ def validate_claim_update(
         errors.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity")
     modes = [spec.volumeMode if spec.HasField("volumeMode") else NULL for spec in (new.spec, old.spec)]
     errors.immutable("volumeMode", *modes)
+    is_removed = old.spec.volumeAttributesClassName and not new.spec.volumeAttributesClassName
+    if is_removed and old.status.HasField("currentVolumeAttributesClassName"):
+        value = "empty string" if new.spec.HasField("volumeAttributesClassName") else "nil"
+        message = f"update to {value} is forbidden when status.currentVolumeAttributesClassName is not nil"
+        errors.forbidden("spec.volumeAttributesClassName", message)

@@ -85,8 +85,9 @@ def validate_lease(lease: coordination.Lease, errors: FieldErrors) -> None:
 def validate_event(event: core.Event, errors: FieldErrors) -> None:
     """An event must be in the namespace of its object; if that is cluster-scoped, in ``default`` or ``kube-system``."""
     involved = event.involvedObject
-    if event.eventTime.seconds and not event.firstTimestamp.seconds:  # the proxy's events have both, and no reporter
-        validate_reporter(event, "reportingComponent", errors)
+    if event.eventTime.seconds:
+        if not event.firstTimestamp.seconds:  # the proxy's events have both, and no reporter
+            validate_reporter(event, "reportingComponent", errors)
         if involved.namespace:
             return
     if involved.namespace and involved.namespace != event.metadata.namespace:

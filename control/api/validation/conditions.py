@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from protos.k8s.meta_v1_pb2 import Condition
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
         PriorityLevelConfigurationCondition,
     )
 
-STATUSES = ("False", "True", "Unknown")
+STATUSES = enum_of(Condition, "status")
 REASON_MAX, MESSAGE_MAX = 1 << 10, 32 << 10
 REASON = "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?"
 REASON_RULE = names.regex_error(

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from control.api.validation.mounts import validate_devices, validate_mounts
 from control.api.validation.probes import validate_handler, validate_probe
 from control.api.validation.references import validate_value_from
@@ -14,8 +15,8 @@ from control.api.validation.security import validate_container_security
 from control.api.validation.volumes import PULL_POLICIES
 from protos.k8s import core_v1_pb2 as core
 
-TERMINATION_POLICIES = ("File", "FallbackToLogsOnError")
-RESTARTS = ("Always", "Never", "OnFailure")
+TERMINATION_POLICIES = enum_of(core.Container, "terminationMessagePolicy")
+RESTARTS = enum_of(core.Container, "restartPolicy")
 RULES_MAX, EXIT_CODES_MAX = 20, 255
 PROBES = ("livenessProbe", "readinessProbe", "startupProbe")
 ONLY_SIDECARS = "may not be set for init containers without restartPolicy=Always"
@@ -173,13 +174,11 @@ def _validate_restarts(container: core.Container, path: str, errors: FieldErrors
         errors.too_many(f"{path}.restartPolicyRules", len(rules), RULES_MAX)
     for index, rule in enumerate(rules):
         at = f"{path}.restartPolicyRules[{index}]"
-        if rule.action not in ("Restart", "RestartAllContainers"):
-            errors.not_supported(f"{at}.action", rule.action, ("Restart", "RestartAllContainers"))
+        errors.enum(at, rule, "action")
         if not rule.HasField("exitCodes"):
             errors.required(f"{at}.exitCodes", "must be specified")
             continue
-        if rule.exitCodes.operator not in ("In", "NotIn"):
-            errors.not_supported(f"{at}.exitCodes.operator", rule.exitCodes.operator, ("In", "NotIn"))
+        errors.enum(f"{at}.exitCodes", rule.exitCodes, "operator")
         if len(rule.exitCodes.values) > EXIT_CODES_MAX:
             errors.too_many(f"{at}.exitCodes.values", len(rule.exitCodes.values), EXIT_CODES_MAX)
 
@@ -203,7 +202,7 @@ def _validate_ports(ports: Sequence[core.ContainerPort], path: str, errors: Fiel
             errors.invalid_for_each(f"{at}.containerPort", port.containerPort, names.port(port.containerPort))
         if port.hostPort:
             errors.invalid_for_each(f"{at}.hostPort", port.hostPort, names.port(port.hostPort))
-        errors.one_of(f"{at}.protocol", port.protocol, names.PROTOCOLS)
+        errors.one_of(f"{at}.protocol", port.protocol, enum_of(port, "protocol"))
 
 
 def _validate_host_ports(containers: Sequence[core.Container], path: str, errors: FieldErrors) -> None:

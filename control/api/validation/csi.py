@@ -6,12 +6,13 @@ from control.api import meta
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
 from control.api.formats import quantity
+from control.api.serialization.fields import enum_of
 from control.api.validation import volume_sources
 from control.api.validation.objectmeta import validate_selector
+from control.api.validation.storage import validate_inline_volume
 from protos.k8s import storage_v1_pb2 as storage
 
-GROUP_POLICIES = ("ReadWriteOnceWithFSType", "File", "None")
-LIFECYCLES = ("Persistent", "Ephemeral")
+LIFECYCLES = enum_of(storage.CSIDriverSpec, "volumeLifecycleModes")
 TOKEN_S_MIN, TOKEN_S_MAX = 600, 1 << 32
 NODE_ID_MAX = 256
 UPDATE_PERIOD_S_MIN = 10
@@ -22,8 +23,7 @@ ONE_SOURCE = "must specify exactly one of inlineVolumeSpec and persistentVolumeN
 def validate_driver(driver: storage.CSIDriver, errors: FieldErrors) -> None:
     """Check the fsGroup policy, the lifecycle modes and the token requests."""
     spec = driver.spec
-    if spec.fsGroupPolicy not in GROUP_POLICIES:
-        errors.not_supported("spec.fsGroupPolicy", spec.fsGroupPolicy, GROUP_POLICIES)
+    errors.enum("spec", spec, "fsGroupPolicy")
     for mode in spec.volumeLifecycleModes:
         if mode not in LIFECYCLES:
             errors.not_supported("spec.volumeLifecycleModes", mode, LIFECYCLES, in_order=True)
@@ -44,7 +44,8 @@ def validate_driver(driver: storage.CSIDriver, errors: FieldErrors) -> None:
             errors.duplicate(f"{path}.audience", request.audience)
         audiences.add(request.audience)
         if request.HasField("expirationSeconds") and not TOKEN_S_MIN <= request.expirationSeconds <= TOKEN_S_MAX:
-            message = "may not specify a duration less than 10 minutes or larger than 2^32 seconds"
+            bound = "less than 10 minutes" if request.expirationSeconds < TOKEN_S_MIN else "larger than 2^32 seconds"
+            message = f"may not specify a duration {bound}"
             errors.invalid(f"{path}.expirationSeconds", request.expirationSeconds, message)
 
 
@@ -113,11 +114,15 @@ def validate_attachment(attachment: storage.VolumeAttachment, errors: FieldError
     elif source.HasField("persistentVolumeName"):
         name = source.persistentVolumeName
         errors.invalid_for_each("spec.source.persistentVolumeName", name, names.dns_subdomain(name))
-    elif not source.HasField("inlineVolumeSpec"):
+    elif source.HasField("inlineVolumeSpec"):
+        validate_inline_volume(source.inlineVolumeSpec, "spec.source.inlineVolumeSpec", errors)
+    else:
         errors.required("spec.source", ONE_SOURCE)
     errors.invalid_for_each("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
     _validate_size(attachment.status.attachmentMetadata, "status.attachmentMetadata", errors)
     for name in ("attachError", "detachError"):
+        if (code := getattr(attachment.status, name).errorCode) < 0:
+            errors.invalid_for_each(f"status.{name}.errorCode", code, names.in_range(code, 0, 2**31 - 1))
         if len(getattr(attachment.status, name).message.encode()) > MESSAGE_BYTES_MAX:
             errors.too_long(f"status.{name}.message", MESSAGE_BYTES_MAX)
 

@@ -4,6 +4,7 @@ Source: kube-openapi, validation/validate and validation/errors; apiextensions-a
 """
 
 import json
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, NamedTuple
@@ -30,7 +31,7 @@ def check(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, o
     """
     if is_unchanged(value, old, schema):
         return 0
-    format_ = _format_of(schema) if "format" in schema else ""
+    format_ = known_format(schema) if "format" in schema else ""
     has_type = _check_type(value, schema, format_, path, errors)
     if "enum" in schema and (value is None or not any(_same(value, allowed) for allowed in schema["enum"])):
         errors.not_supported(path or ROOT, value, [_text(allowed) for allowed in schema["enum"]], in_order=True)
@@ -73,12 +74,11 @@ def check_nulls(value: JSON, schema: dict[str, Any], path: str, errors: FieldErr
                 check_nulls(item, child, _join(path, key), errors)
 
 
-def _format_of(schema: dict[str, Any]) -> str:
+def known_format(schema: dict[str, Any]) -> str:
     """The format; empty if Kubernetes does not know it for the schema's type."""
     type_, format_ = schema.get("type", "string"), str(schema["format"])
-    return (
-        format_ if format_.replace("-", "") in (FORMATS if type_ == "string" else NUMBER_FORMATS.get(type_, ())) else ""
-    )
+    known = FORMATS if type_ == "string" else NUMBER_FORMATS.get(type_, ())
+    return format_ if format_.replace("-", "") in known else ""
 
 
 def _same(one: JSON, other: JSON) -> bool:
@@ -99,7 +99,11 @@ def _type_of(value: JSON) -> str:
 
 def _check_type(value: JSON, schema: dict[str, Any], format_: str, path: str, errors: FieldErrors) -> bool:
     expected, actual = "integer,string" if schema.get(INT_OR_STRING) else schema.get("type", ""), _type_of(value)
-    if actual in expected or (actual, expected) == ("integer", "number") or (value is None and schema.get("nullable")):
+    if (
+        actual in expected.split(",")
+        or (actual, expected) == ("integer", "number")
+        or (value is None and schema.get("nullable"))
+    ):
         return True
     if format_ and actual not in ("string", "array", "null"):
         expected, actual = format_, GO_FORMATS.get(actual, "")
@@ -151,12 +155,22 @@ def _check_number(value: float, schema: dict[str, Any], path: str, errors: Field
             relation = words if schema.get(exclusive) else f"{words} or equal to"
             errors.invalid(path, value, f"{path} in body should be {relation} {_text(_plain(limit))}")
     factor = schema.get("multipleOf")
+    if factor is not None and isinstance(value, int):
+        factor = int(factor)  # so Kubernetes refuses every integer if the factor is below 1
     if factor is not None and factor <= 0:
         errors.invalid(
             path, _plain(factor), f"factor MultipleOf declared for {path} must be positive: {_plain(factor)}"
         )
-    elif factor and not (value / factor).is_integer():
+    elif factor and not _is_multiple(value, factor):
         errors.invalid(path, value, f"{path} in body should be a multiple of {_text(_plain(factor))}")
+
+
+def _is_multiple(value: float, factor: float) -> bool:
+    """Whether the quotient is an integer, apart from rounding errors as in 0.3 / 0.1."""
+    if isinstance(value, int):
+        return value % factor == 0
+    quotient = value / factor
+    return math.isfinite(quotient) and math.isclose(quotient, round(quotient))
 
 
 def _plain(number: float) -> float:
@@ -197,6 +211,8 @@ def _check_list(value: list[JSON], schema: dict[str, Any], path: str, errors: Fi
         errors.too_many(path, len(value), schema["maxItems"])
     for index, (item, previous) in enumerate(zip(value, old_items(value, old, schema), strict=True)):
         matches += check(item, schema.get("items", {}), f"{path}[{index}]", errors, previous)
+        if schema.get(LIST_TYPE) == "map" and not isinstance(item, dict | None):
+            errors.invalid(f"{path}[{index}]", item, "must be an object for an array of list-type map")
     seen = set()
     for index, key in _keys(value, schema):
         text = canonical(key)

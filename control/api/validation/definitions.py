@@ -1,7 +1,7 @@
 """Validation of CustomResourceDefinitions. ``schemas`` checks the schemas in them."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from control.api.checks import names
@@ -9,12 +9,13 @@ from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.custom.definitions import has_rules
 from control.api.meta import condition_is, equal
 from control.api.serialization.encode import encode
-from control.api.validation.schemas import check_schema
+from control.api.serialization.fields import enum_of
+from control.api.validation.schemas import check_schema, unknown_formats
 from control.api.validation.webhooks import validate_client, validate_review_versions
 from protos.k8s import apiextensions_v1_pb2 as pb
 
-COLUMN_TYPES = ("boolean", "date", "integer", "number", "string")
-COLUMN_FORMATS = ("byte", "date", "date-time", "double", "float", "int32", "int64", "password")
+COLUMN_TYPES = enum_of(pb.CustomResourceColumnDefinition, "type")
+COLUMN_FORMATS = enum_of(pb.CustomResourceColumnDefinition, "format")
 WARNING_BYTES_MAX, SELECTABLE_MAX = 256, 8
 SELECTABLE = ("string", "boolean", "integer")
 NOT_SELECTABLE = (
@@ -49,7 +50,7 @@ def validate_definition(definition: pb.CustomResourceDefinition, errors: FieldEr
     elif is_protected and not re.match(r"unapproved|\w+://[^/]", approval := definition.metadata.annotations[APPROVED]):
         message = NOT_APPROVED.replace(", see", ' with either a URL or a reason starting with "unapproved", see')
         errors.invalid(f"metadata.annotations[{APPROVED}]", approval, message)
-    errors.one_of("spec.scope", spec.scope, ("Cluster", "Namespaced"))
+    errors.one_of("spec.scope", spec.scope, enum_of(spec, "scope"))
     _validate_names(spec.names, errors)
     _validate_versions(definition, errors)
     if spec.preserveUnknownFields:
@@ -62,7 +63,7 @@ def validate_definition(definition: pb.CustomResourceDefinition, errors: FieldEr
 
 def _validate_conversion(conversion: pb.CustomResourceConversion, errors: FieldErrors) -> None:
     path, versions = "spec.conversion", conversion.webhook.conversionReviewVersions
-    errors.one_of(f"{path}.strategy", conversion.strategy, ("None", "Webhook"))
+    errors.one_of(f"{path}.strategy", conversion.strategy, enum_of(conversion, "strategy"))
     if conversion.strategy != "Webhook":
         has_client = conversion.webhook.HasField("clientConfig")
         for name, is_set in (("webhookClientConfig", has_client), ("conversionReviewVersions", bool(versions))):
@@ -242,3 +243,9 @@ def validate_definition_update(
     if condition_is(old.status.conditions, "Established"):
         errors.immutable("spec.scope", new.spec.scope, old.spec.scope)
         errors.immutable("spec.names.kind", new.spec.names.kind, old.spec.names.kind)
+
+
+def format_warnings(definition: pb.CustomResourceDefinition, is_new: bool) -> Iterator[str]:
+    """Warn about formats that are not checked."""
+    for version in definition.spec.versions:
+        yield from (f'unrecognized format "{name}"' for name in unknown_formats(version.schema.openAPIV3Schema))

@@ -10,6 +10,8 @@ from typing import Any
 
 from control.api.checks import names
 from control.api.checks.field_errors import NULL, FieldErrors
+from control.api.serialization.fields import enum_of
+from control.api.validation.conditions import validate_conditions
 from control.api.validation.objectmeta import validate_annotations, validate_labels
 from control.api.validation.placement import validate_node_selector
 from control.api.validation.resources import is_extended
@@ -29,6 +31,9 @@ NOT_IDENTIFIER = names.regex_error(
     "MY_NAME",
     "MyName",
 )
+NETWORK_BYTES_MAX = {"interfaceName": 256, "hardwareAddress": 128}
+SEMVER = re.compile(r"((0|[1-9]\d*)\.){2}(0|[1-9]\d*)(-[0-9A-Za-z.-]+)?(\+[0-9A-Za-z.-]+)?")
+AllocatedDevice = resource.AllocatedDeviceStatus | resource.DeviceRequestAllocationResult
 NODE_SELECTIONS = ("nodeName", "nodeSelector", "allNodes")
 NOT_REQUEST = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'"
 
@@ -47,15 +52,72 @@ def validate_claim(claim: resource.ResourceClaim, errors: FieldErrors) -> None:
     _validate_device_claim(claim.spec.devices, "spec.devices", errors)
     status = claim.status
     if status.reservedFor and not status.HasField("allocation"):
-        errors.forbidden("status.reservedFor", "may not be specified when `allocation` is not set")
-    _check_max_items(status.reservedFor, RESERVED_MAX, "status.reservedFor", errors)
-    requests = {request.name for request in claim.spec.devices.requests}
-    for index, result in enumerate(status.allocation.devices.results):
+        errors.forbidden("status.reservedFor", "may not be specified when `allocated` is not set")
+    errors.max_items("status.reservedFor", status.reservedFor, RESERVED_MAX)
+    errors.unique("status.reservedFor", (consumer.uid for consumer in status.reservedFor))
+    for index, consumer in enumerate(status.reservedFor):
+        for name in ("resource", "name", "uid"):
+            if not getattr(consumer, name):
+                errors.required(f"status.reservedFor[{index}].{name}")
+    allocated = {*map(_device_id, status.allocation.devices.results)}
+    errors.unique("status.devices", map(_device_id, status.devices))
+    for index, device in enumerate(status.devices):
+        _validate_device_status(device, f"status.devices[{index}]", errors)
+        if _device_id(device) not in allocated:
+            errors.invalid(f"status.devices[{index}]", None, "must be an allocated device in the claim")
+
+
+def validate_claim_update(new: resource.ResourceClaim, old: resource.ResourceClaim, errors: FieldErrors) -> None:
+    """``spec`` is immutable. An allocation can be set and removed, but not changed."""
+    validate_spec_update(new, old, errors)
+    if old.status.HasField("allocation") and new.status.HasField("allocation"):
+        errors.immutable("status.allocation", new.status.allocation, old.status.allocation)
+        return
+    requests = {request.name for request in new.spec.devices.requests}
+    for index, result in enumerate(new.status.allocation.devices.results):
         path = f"status.allocation.devices.results[{index}]"
         if result.request.partition("/")[0] not in requests:
             errors.invalid(f"{path}.request", result.request, NOT_REQUEST)
-        validate_driver(result.driver, f"{path}.driver", errors)
-        errors.invalid_for_each(f"{path}.device", result.device, names.dns_label(result.device))
+        _validate_device_id(result, path, errors)
+
+
+def _device_id(device: AllocatedDevice) -> tuple[str, ...]:
+    return device.driver, device.pool, device.device, *[device.shareID] * device.HasField("shareID")
+
+
+def _validate_device_id(device: AllocatedDevice, path: str, errors: FieldErrors) -> None:
+    validate_driver(device.driver, f"{path}.driver", errors)
+    _validate_pool_name(device.pool, f"{path}.pool", errors)
+    errors.invalid_for_each(f"{path}.device", device.device, names.dns_label(device.device))
+
+
+def _validate_pool_name(name: str, path: str, errors: FieldErrors) -> None:
+    if not name:
+        errors.required(path)
+        return
+    if len(name) > POOL_MAX:
+        errors.too_long(path, POOL_MAX)
+    for part in name.split("/"):
+        errors.invalid_for_each(path, part, names.dns_subdomain(part))
+
+
+def _validate_device_status(device: resource.AllocatedDeviceStatus, path: str, errors: FieldErrors) -> None:
+    _validate_device_id(device, path, errors)
+    validate_conditions(device.conditions, errors, f"{path}.conditions")
+    for name, limit in NETWORK_BYTES_MAX.items():
+        if len(getattr(device.networkData, name).encode()) > limit:
+            errors.too_long(f"{path}.networkData.{name}", limit)
+    errors.unique(f"{path}.networkData.ips", device.networkData.ips)
+    for index, address in enumerate(device.networkData.ips):
+        if names.cidr(address):
+            message = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)"
+            errors.invalid(f"{path}.networkData.ips[{index}]", address, message)
+
+
+def _validate_item_names(items: Sequence[Any], path: str, errors: FieldErrors) -> None:
+    errors.unique(path, (item.name for item in items))
+    for index, item in enumerate(items):
+        errors.invalid_for_each(f"{path}[{index}].name", item.name, names.dns_label(item.name))
 
 
 def validate_template(template: resource.ResourceClaimTemplate, errors: FieldErrors) -> None:
@@ -75,22 +137,26 @@ def validate_spec_update(
 
 
 def _validate_device_claim(claim: resource.DeviceClaim, path: str, errors: FieldErrors) -> None:
-    _check_max_items(claim.requests, LIST_MAX, f"{path}.requests", errors)
-    seen: set[str] = set()
+    errors.max_items(f"{path}.requests", claim.requests, LIST_MAX)
+    _validate_item_names(claim.requests, f"{path}.requests", errors)
     for index, request in enumerate(claim.requests):
         at = f"{path}.requests[{index}]"
-        errors.unique_name(f"{at}.name", request.name, names.dns_label, seen)
-        if request.HasField("exactly") == bool(request.firstAvailable):
-            errors.required(at, "exactly one of `exactly` or `firstAvailable` is required")
+
+        rule = "exactly one of `exactly` or `firstAvailable` is required"
+        if request.HasField("exactly") and request.firstAvailable:
+            errors.invalid(at, NULL, f"{rule}, but multiple fields are set")
+            continue
+        if not request.HasField("exactly") and not request.firstAvailable:
+            errors.required(at, rule)
         if request.HasField("exactly"):
             _validate_request(request.exactly, f"{at}.exactly", errors)
-        _check_max_items(request.firstAvailable, ALTERNATIVES_MAX, f"{at}.firstAvailable", errors)
-        alternatives: set[str] = set()
+        errors.max_items(f"{at}.firstAvailable", request.firstAvailable, ALTERNATIVES_MAX)
+        _validate_item_names(request.firstAvailable, f"{at}.firstAvailable", errors)
         for number, alternative in enumerate(request.firstAvailable):
             subrequest_path = f"{at}.firstAvailable[{number}]"
-            errors.unique_name(f"{subrequest_path}.name", alternative.name, names.dns_label, alternatives)
+
             _validate_request(alternative, subrequest_path, errors)
-    _check_max_items(claim.constraints, LIST_MAX, f"{path}.constraints", errors)
+    errors.max_items(f"{path}.constraints", claim.constraints, LIST_MAX)
     for index, constraint in enumerate(claim.constraints):
         _validate_request_names(constraint.requests, claim, f"{path}.constraints[{index}].requests", errors)
         field = "matchAttribute" if constraint.HasField("matchAttribute") else "distinctAttribute"
@@ -117,25 +183,27 @@ def _validate_request(
         problems = names.dns_subdomain(request.deviceClassName)
         errors.invalid_for_each(f"{path}.deviceClassName", request.deviceClassName, problems)
     _validate_selectors(request.selectors, f"{path}.selectors", errors)
-    errors.one_of(f"{path}.allocationMode", request.allocationMode, ("ExactCount", "All"))
+    errors.one_of(f"{path}.allocationMode", request.allocationMode, enum_of(request, "allocationMode"))
     if request.allocationMode == "All" and request.count:
         errors.invalid(f"{path}.count", request.count, "must not be specified when allocationMode is 'All'")
     if request.allocationMode == "ExactCount" and request.count <= 0:
         errors.invalid(f"{path}.count", request.count, "must be greater than zero")
+    for name in request.capacity.requests:
+        _validate_attribute_name(name, f"{path}.capacity.requests", errors)
     for index, toleration in enumerate(request.tolerations):
         at = f"{path}.tolerations[{index}]"
         if toleration.key:
             errors.name(f"{at}.key", toleration.key, names.qualified)
         if toleration.operator == "Equal":
             errors.invalid_for_each(f"{at}.value", toleration.value, names.label_value(toleration.value))
-        errors.one_of(f"{at}.operator", toleration.operator, ("Equal", "Exists"))
-        errors.one_of(f"{at}.effect", toleration.effect, ("None", "NoSchedule", "NoExecute"), required=False)
+        errors.one_of(f"{at}.operator", toleration.operator, enum_of(toleration, "operator"))
+        errors.one_of(f"{at}.effect", toleration.effect, enum_of(toleration, "effect"), required=False)
         if toleration.operator == "Exists" and toleration.value:
             errors.invalid(f"{at}.value", toleration.value, "must be empty for operator `Exists`")
 
 
 def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str, errors: FieldErrors) -> None:
-    _check_max_items(selectors, LIST_MAX, path, errors)
+    errors.max_items(path, selectors, LIST_MAX)
     for index, selector in enumerate(selectors):
         from control.api.cel.declarations import validate_selector
 
@@ -146,7 +214,7 @@ def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str,
 
 
 def _validate_configs(configs: Sequence[Any], path: str, errors: FieldErrors) -> None:
-    _check_max_items(configs, LIST_MAX, path, errors)
+    errors.max_items(path, configs, LIST_MAX)
     for index, config in enumerate(configs):
         at = f"{path}[{index}].opaque"
         if not config.deviceConfiguration.HasField("opaque"):
@@ -180,13 +248,7 @@ def validate_slice(resource_slice: resource.ResourceSlice, errors: FieldErrors) 
     """Check the driver, the pool, the node selection, and each device."""
     spec = resource_slice.spec
     validate_driver(spec.driver, "spec.driver", errors)
-    if not spec.pool.name:
-        errors.required("spec.pool.name")
-    elif len(spec.pool.name) > POOL_MAX:
-        errors.too_long("spec.pool.name", POOL_MAX)
-    else:
-        for part in spec.pool.name.split("/"):
-            errors.invalid_for_each("spec.pool.name", spec.pool.name, names.dns_subdomain(part))
+    _validate_pool_name(spec.pool.name, "spec.pool.name", errors)
     if spec.pool.generation < 0:
         errors.invalid("spec.pool.generation", spec.pool.generation, "must be greater than or equal to zero")
     if spec.pool.resourceSliceCount <= 0:
@@ -197,10 +259,9 @@ def validate_slice(resource_slice: resource.ResourceSlice, errors: FieldErrors) 
     if spec.sharedCounters and spec.devices:
         errors.invalid("spec", "", "only one of `sharedCounters` or `devices` is allowed")
     _validate_counters(spec.sharedCounters, "name", "spec.sharedCounters", errors)
-    _check_max_items(spec.devices, DEVICES_MAX, "spec.devices", errors)
-    seen: set[str] = set()
+    errors.max_items("spec.devices", spec.devices, DEVICES_MAX)
+    _validate_item_names(spec.devices, "spec.devices", errors)
     for index, device in enumerate(spec.devices):
-        errors.unique_name(f"spec.devices[{index}].name", device.name, names.dns_label, seen)
         _validate_device(device, f"spec.devices[{index}]", errors)
         if spec.perDeviceNodeSelection:
             _validate_nodes(device, NODE_SELECTIONS, f"spec.devices[{index}]", errors)
@@ -252,7 +313,7 @@ def _validate_attribute_name(name: str, path: str, errors: FieldErrors) -> None:
 def _validate_binding_conditions(device: resource.Device, path: str, errors: FieldErrors) -> None:
     for field, other in permutations(("bindingConditions", "bindingFailureConditions")):
         conditions, at = getattr(device, field), f"{path}.{field}"
-        _check_max_items(conditions, CONDITIONS_MAX, at, errors)
+        errors.max_items(at, conditions, CONDITIONS_MAX)
         errors.unique(at, conditions)
         for index, condition in enumerate(conditions):
             errors.invalid_for_each(f"{at}[{index}]", condition, names.qualified(condition))
@@ -271,6 +332,9 @@ def _validate_device(device: resource.Device, path: str, errors: FieldErrors) ->
                 "exactly one value must be specified",
             )
         _validate_attribute_name(name, f"{path}.attributes", errors)
+        if attribute.HasField("version") and not SEMVER.fullmatch(attribute.version):
+            message = "must be a string compatible with semver.org spec 2.0.0"
+            errors.invalid(f"{path}.attributes[{name}].version", attribute.version, message)
         for field, value in attribute.ListFields():
             if isinstance(value, str) and len(value.encode()) > VALUE_MAX:
                 errors.too_long(f"{path}.attributes[{name}].{field.name}", VALUE_MAX)
@@ -283,16 +347,12 @@ def _validate_device(device: resource.Device, path: str, errors: FieldErrors) ->
     for index, taint in enumerate(device.taints):
         at = f"{path}.taints[{index}]"
         errors.invalid_for_each(f"{at}.key", taint.key, names.qualified(taint.key))
-        errors.one_of(f"{at}.effect", taint.effect, ("None", "NoSchedule", "NoExecute"))
+        errors.invalid_for_each(f"{at}.value", taint.value, names.label_value(taint.value))
+        errors.one_of(f"{at}.effect", taint.effect, enum_of(taint, "effect"))
 
 
 def validate_slice_update(new: resource.ResourceSlice, old: resource.ResourceSlice, errors: FieldErrors) -> None:
     """``spec.driver``, ``spec.nodeName`` and ``spec.pool.name`` are immutable."""
     errors.immutable("spec.driver", new.spec.driver, old.spec.driver)
     errors.immutable("spec.pool.name", new.spec.pool.name, old.spec.pool.name)
-    errors.immutable("spec.nodeName", new.spec.nodeName, old.spec.nodeName)
-
-
-def _check_max_items(items: Sequence[object], max_items: int, path: str, errors: FieldErrors) -> None:
-    if len(items) > max_items:
-        errors.too_many(path, len(items), max_items)
+    errors.immutable_field("nodeName", new.spec, old.spec)

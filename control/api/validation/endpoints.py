@@ -4,10 +4,11 @@ from collections.abc import Sequence
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import discovery_v1_pb2 as discovery
 
-ADDRESS_TYPES = ("IPv4", "IPv6", "FQDN")
+ADDRESS_TYPES = enum_of(discovery.EndpointSlice, "addressType")
 ENDPOINTS_MAX, ADDRESSES_MAX, PORTS_MAX, HINTS_MAX = 1000, 100, 20000, 8
 
 
@@ -40,7 +41,7 @@ def _validate_ports(ports: Sequence[core.EndpointPort], path: str, errors: Field
         elif len(ports) > 1:
             errors.required(f"{at}.name")
         errors.invalid_for_each(f"{at}.port", port.port, names.port(port.port))
-        errors.one_of(f"{at}.protocol", port.protocol, names.PROTOCOLS)
+        errors.one_of(f"{at}.protocol", port.protocol, enum_of(port, "protocol"))
         _validate_protocol(port, at, errors)
 
 
@@ -117,8 +118,7 @@ def _validate_slice_ports(obj: discovery.EndpointSlice, errors: FieldErrors) -> 
         if port.name in seen:
             errors.duplicate(f"{path}.name", port.name)
         seen.add(port.name)
-        if port.protocol not in names.PROTOCOLS:
-            errors.not_supported(f"{path}.protocol", port.protocol, names.PROTOCOLS)
+        errors.enum(path, port, "protocol")
         _validate_protocol(port, path, errors)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 EXEMPT = "exempt"
@@ -26,12 +27,15 @@ SUBJECTS = {"User": "user", "Group": "group", "ServiceAccount": "serviceAccount"
 def validate_flow_schema(schema: flowcontrol.FlowSchema, errors: FieldErrors) -> None:
     """Check the precedence, the priority level, and the rules."""
     spec = schema.spec
-    if not 1 <= spec.matchingPrecedence <= PRECEDENCE_MAX:
-        errors.invalid("spec.matchingPrecedence", spec.matchingPrecedence, f"must be from 1 to {PRECEDENCE_MAX}")
+    if spec.matchingPrecedence < 1:
+        errors.invalid("spec.matchingPrecedence", spec.matchingPrecedence, "must be a positive value")
+    if spec.matchingPrecedence > PRECEDENCE_MAX:
+        errors.invalid("spec.matchingPrecedence", spec.matchingPrecedence, f"must not be greater than {PRECEDENCE_MAX}")
     if spec.matchingPrecedence == 1 and schema.metadata.name != EXEMPT:
         errors.invalid("spec.matchingPrecedence", 1, f"only the schema {EXEMPT!r} may have matchingPrecedence 1")
-    if spec.HasField("distinguisherMethod"):
-        errors.one_of("spec.distinguisherMethod.type", spec.distinguisherMethod.type, ("ByNamespace", "ByUser"))
+    method = spec.distinguisherMethod
+    if spec.HasField("distinguisherMethod") and method.type not in (types := enum_of(method, "type")):
+        errors.not_supported("spec.distinguisherMethod.type", method, types)
     level = spec.priorityLevelConfiguration.name
     if not level:
         errors.required("spec.priorityLevelConfiguration.name", "must reference a priority level")
@@ -114,8 +118,7 @@ def _validate_list(values: Sequence[str], path: str, errors: FieldErrors) -> Non
 def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, errors: FieldErrors) -> None:
     """Check the share of the server's capacity, and what happens to requests beyond it."""
     spec, is_exempt = level.spec, level.metadata.name == EXEMPT
-    if spec.type not in ("Exempt", "Limited"):
-        errors.not_supported("spec.type", spec.type, ("Exempt", "Limited"))
+    errors.enum("spec", spec, "type")
     if (spec.type == "Exempt") != is_exempt:
         errors.invalid("spec.type", spec.type, f"must be 'Exempt' if and only if `name` is {EXEMPT!r}")
     for type_, name, other in (("Exempt", "exempt", "limited"), ("Limited", "limited", "exempt")):
@@ -123,26 +126,35 @@ def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, error
             errors.forbidden(f"spec.{other}", f"must be nil if the type is {type_}")
         if spec.HasField(name):
             share = spec.limited if name == "limited" else spec.exempt
-            errors.at_least(f"spec.{name}.nominalConcurrencyShares", share.nominalConcurrencyShares, 0)
+            if (shares := share.nominalConcurrencyShares) < 0:
+                errors.invalid(f"spec.{name}.nominalConcurrencyShares", shares, "must be a non-negative integer")
             if not 0 <= share.lendablePercent <= 100:
-                errors.invalid(f"spec.{name}.lendablePercent", share.lendablePercent, "must be between 0 and 100")
+                errors.invalid(
+                    f"spec.{name}.lendablePercent", share.lendablePercent, "must be between 0 and 100, inclusive"
+                )
     if spec.type == "Limited" and not spec.HasField("limited"):
         errors.required("spec.limited", "must not be empty when type is Limited")
     elif spec.type == "Limited":
-        errors.at_least("spec.limited.borrowingLimitPercent", spec.limited.borrowingLimitPercent, 0)
+        if (percent := spec.limited.borrowingLimitPercent) < 0:
+            errors.invalid(
+                "spec.limited.borrowingLimitPercent", percent, "if specified, must be a non-negative integer"
+            )
         _validate_response(spec.limited.limitResponse, "spec.limited.limitResponse", errors)
 
 
 def _validate_response(response: flowcontrol.LimitResponse, path: str, errors: FieldErrors) -> None:
-    if response.type not in ("Queue", "Reject"):
-        errors.not_supported(f"{path}.type", response.type, ("Queue", "Reject"))
+    errors.enum(path, response, "type")
     if response.type == "Reject" and response.HasField("queuing"):
         errors.forbidden(f"{path}.queuing", "must be nil if limited.limitResponse.type is not Queue")
     if response.type != "Queue":
         return
+    if not response.HasField("queuing"):
+        errors.required(f"{path}.queuing", "must not be empty if limited.limitResponse.type is Limited")
+        return
     queuing = response.queuing
     for name in ("queues", "handSize", "queueLengthLimit"):
-        errors.at_least(f"{path}.queuing.{name}", getattr(queuing, name), 1)
+        if getattr(queuing, name) < 1:
+            errors.invalid(f"{path}.queuing.{name}", getattr(queuing, name), "must be positive")
     if queuing.queues > QUEUES_MAX:
         errors.invalid(f"{path}.queuing.queues", queuing.queues, f"must not be greater than {QUEUES_MAX}")
     if queuing.handSize > queuing.queues:

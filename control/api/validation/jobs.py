@@ -1,12 +1,14 @@
 """Validation of Jobs and CronJobs."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from control.api.checks import names
 from control.api.checks.field_errors import NULL, FieldErrors, go_quote
 from control.api.checks.go_format import go_json
 from control.api.formats import cron, indexes, selectors
 from control.api.meta import condition_is, copy_of, equal
+from control.api.serialization.fields import enum_of
 from control.api.validation.objectmeta import validate_domain_path, validate_selector
 from control.api.validation.pod import validate_template
 from protos.k8s import batch_v1_pb2 as batch
@@ -27,9 +29,8 @@ PARALLELISM_OF_MANY_MAX = MAX_FAILED_INDEXES_OF_MANY_MAX = 10_000
 RULES_MAX, PATTERNS_MAX, EXIT_CODES_MAX, MANAGER_MAX = 20, 20, 255, 63
 CRON_JOB_NAME_MAX = 52
 """The name of a job is that of its CronJob and eleven more characters, 63 in total."""
-ACTIONS = ("Count", "FailIndex", "FailJob", "Ignore")
-MODES = ("NonIndexed", "Indexed")
-CONCURRENCY = ("Allow", "Forbid", "Replace")
+ACTIONS = enum_of(batch.PodFailurePolicyRule, "action")
+CONCURRENCY = enum_of(batch.CronJobSpec, "concurrencyPolicy")
 
 IMMUTABLE_FIELDS = ("completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy")
 SCHEDULING = ("nodeSelector", "tolerations", "schedulingGates")
@@ -39,13 +40,16 @@ SCHEDULING = ("nodeSelector", "tolerations", "schedulingGates")
 def validate_job(job: batch.Job, errors: FieldErrors) -> None:
     """Check the pod labels, the spec and the selector, and that the job's name yields valid pod hostnames."""
     spec = job.spec
-    if not spec.manualSelector:
+    if not spec.manualSelector and spec.HasField("selector"):
         _validate_pod_labels(job, errors)
+        _validate_generated_selector(job, errors)
     _validate_job_spec(spec, "spec", errors)
     if not spec.HasField("selector"):
         errors.required("spec.selector")
+    known = len(errors.causes)
     validate_selector(spec.selector, "spec.selector", errors)
-    _validate_match(spec, errors)
+    if len(errors.causes) == known:
+        _validate_match(spec, errors)
     if spec.completionMode == "Indexed" and spec.completions > 0:
         hostname = f"{job.metadata.name}-{spec.completions - 1}"
         if names.dns_label(hostname):
@@ -61,6 +65,18 @@ def _validate_pod_labels(job: batch.Job, errors: FieldErrors) -> None:
             if labels.get(f"{prefix}{label}", value) != value:
                 path = f"spec.template.metadata.labels[{prefix}{label}]"
                 errors.invalid(path, dict(sorted(labels.items())), f"must be '{value}'")
+
+
+def _validate_generated_selector(job: batch.Job, errors: FieldErrors) -> None:
+    """Without ``manualSelector``, the selector can require only labels that the server generates."""
+    generated = {"controller-uid": job.metadata.uid, "job-name": job.metadata.name}
+    for label, value in generated.items():
+        if label not in job.spec.template.metadata.labels:
+            errors.required(f"spec.template.metadata.labels[{label}]", f"must be '{value}'")
+    generated |= {f"batch.kubernetes.io/{label}": value for label, value in generated.items()}
+    with suppress(selectors.SelectorError):
+        if not selectors.from_message(job.spec.selector).matches(generated):
+            errors.invalid("spec.selector", job.spec.selector, "`selector` not auto-generated")
 
 
 def _validate_match(spec: batch.JobSpec, errors: FieldErrors) -> None:
@@ -87,12 +103,12 @@ def _validate_job_spec(spec: batch.JobSpec, path: str, errors: FieldErrors) -> N
     _validate_mode(spec, path, errors)
     if spec.HasField("podFailurePolicy"):
         rules, at = spec.podFailurePolicy.rules, f"{path}.podFailurePolicy.rules"
-        _check_max_items(rules, at, errors)
+        errors.max_items(at, rules, RULES_MAX)
         for index, rule in enumerate(rules):
             _validate_failure_rule(spec, rule, f"{at}[{index}]", errors)
     if spec.HasField("successPolicy"):
         _validate_success(spec, f"{path}.successPolicy", errors)
-    policies = ("Failed",) if spec.HasField("podFailurePolicy") else ("Failed", "TerminatingOrFailed")
+    policies = ("Failed",) if spec.HasField("podFailurePolicy") else enum_of(spec, "podReplacementPolicy")
     if spec.HasField("podReplacementPolicy") and spec.podReplacementPolicy not in policies:
         errors.not_supported(f"{path}.podReplacementPolicy", spec.podReplacementPolicy, policies)
     validate_template(spec.template, f"{path}.template", errors)
@@ -101,8 +117,7 @@ def _validate_job_spec(spec: batch.JobSpec, path: str, errors: FieldErrors) -> N
 
 def _validate_mode(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
     """Check the completion mode, and the fields that are allowed or required only for Indexed jobs."""
-    if spec.HasField("completionMode") and spec.completionMode not in MODES:
-        errors.not_supported(f"{path}.completionMode", spec.completionMode, MODES, in_order=True)
+    errors.enum(path, spec, "completionMode")
     if spec.completionMode == "Indexed":
         _validate_indexed(spec, path, errors)
     elif spec.completionMode in ("", "NonIndexed"):
@@ -145,11 +160,6 @@ def _validate_restart_policy(spec: batch.JobSpec, path: str, errors: FieldErrors
         errors.invalid(path, restart, 'only "Never" is supported when podFailurePolicy is specified')
 
 
-def _check_max_items(rules: Sequence[object], path: str, errors: FieldErrors, max_items: int = RULES_MAX) -> None:
-    if len(rules) > max_items:
-        errors.too_many(path, len(rules), max_items)
-
-
 def _validate_success(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
     if spec.completionMode != "Indexed":
         errors.invalid(path, go_json(spec.successPolicy), "requires indexed completion mode")
@@ -157,7 +167,7 @@ def _validate_success(spec: batch.JobSpec, path: str, errors: FieldErrors) -> No
     rules, path = spec.successPolicy.rules, f"{path}.rules"
     if not rules:
         errors.required(path, "at least one rules must be specified when the successPolicy is specified")
-    _check_max_items(rules, path, errors)
+    errors.max_items(path, rules, RULES_MAX)
     for index, rule in enumerate(rules):
         _validate_success_rule(spec, rule, f"{path}[{index}]", errors)
 
@@ -198,9 +208,9 @@ def _validate_failure_rule(
         errors.invalid(f"{path}.action", rule.action, "requires the backoffLimitPerIndex to be set")
     if rule.HasField("onExitCodes"):
         _validate_exit_codes(spec.template.spec, rule.onExitCodes, f"{path}.onExitCodes", errors)
-    _check_max_items(rule.onPodConditions, f"{path}.onPodConditions", errors, PATTERNS_MAX)
+    errors.max_items(f"{path}.onPodConditions", rule.onPodConditions, PATTERNS_MAX)
     for index, pattern in enumerate(rule.onPodConditions):
-        pattern_path, statuses = f"{path}.onPodConditions[{index}]", ("False", "True", "Unknown")
+        pattern_path, statuses = f"{path}.onPodConditions[{index}]", enum_of(pattern, "status")
         errors.invalid_for_each(f"{pattern_path}.type", pattern.type, names.qualified(pattern.type))
         if not pattern.status:
             errors.required(f"{pattern_path}.status", _valid_values(statuses))
@@ -216,15 +226,15 @@ def _validate_exit_codes(
 ) -> None:
     values, at = [*codes.values], f"{path}.values"
     if not codes.operator:
-        errors.required(f"{path}.operator", _valid_values(("In", "NotIn")))
-    errors.one_of(f"{path}.operator", codes.operator, ("In", "NotIn"), required=False)
+        errors.required(f"{path}.operator", _valid_values(enum_of(codes, "operator")))
+    errors.one_of(f"{path}.operator", codes.operator, enum_of(codes, "operator"), required=False)
     containers = {container.name for container in (*pod.containers, *pod.initContainers)}
     if codes.HasField("containerName") and codes.containerName not in containers:
         message = "must be one of the container or initContainer names in the pod template"
         errors.invalid(f"{path}.containerName", codes.containerName, message)
     if not values:
         errors.invalid(at, NULL, "at least one value is required")
-    _check_max_items(values, at, errors, EXIT_CODES_MAX)
+    errors.max_items(at, values, EXIT_CODES_MAX)
     for index, value in enumerate(values):
         if codes.operator == "In" and value == 0:
             errors.invalid(f"{at}[{index}]", value, "must not be 0 for the In operator")

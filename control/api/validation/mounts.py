@@ -4,10 +4,11 @@ from collections.abc import Mapping
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from protos.k8s import core_v1_pb2 as core
 
-PROPAGATIONS = ("Bidirectional", "HostToContainer", "None")
-READ_ONLY = ("Disabled", "Enabled", "IfPossible")
+PROPAGATIONS = enum_of(core.VolumeMount, "mountPropagation")
+READ_ONLY = enum_of(core.VolumeMount, "recursiveReadOnly")
 
 
 def validate_mounts(
@@ -54,7 +55,7 @@ def _validate_propagation(mount: core.VolumeMount, container: core.Container, pa
     elif read_only not in ("", "Disabled"):
         if not mount.readOnly:
             errors.forbidden(at, "may only be specified when readOnly is true")
-        if propagation not in ("", "None"):
+        if mount.HasField("mountPropagation") and propagation != "None":
             errors.forbidden(at, "may only be specified when mountPropagation is None or not specified")
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from control.api.checks import names
 from control.api.checks.field_errors import NULL, FieldErrors
+from control.api.serialization.fields import enum_of
 from control.api.validation.objectmeta import validate_domain_path, validate_selector
 from control.api.validation.references import validate_object_reference
 from protos.k8s import networking_v1_pb2 as networking
@@ -15,11 +16,11 @@ from protos.k8s import networking_v1_pb2 as networking
 if TYPE_CHECKING:
     from protos.k8s import core_v1_pb2 as core
 
-PATH_TYPES = ("Exact", "ImplementationSpecific", "Prefix")
+PATH_TYPES = enum_of(networking.HTTPIngressPath, "pathType")
 NOT_IN_PATHS = ("//", "/./", "/../", "%2f", "%2F")
 NOT_AT_ENDS = ("/..", "/.")
-SCOPES = ("Cluster", "Namespace")
-SIDES = ("Ingress", "Egress")
+SCOPES = enum_of(networking.IngressClassParametersReference, "scope")
+SIDES = enum_of(networking.NetworkPolicySpec, "policyTypes")
 CONTROLLER_MAX = 250
 CLASS_ANNOTATION = "kubernetes.io/ingress.class"
 
@@ -53,8 +54,7 @@ def _validate_rule(
 
 
 def _validate_policy_port(port: networking.NetworkPolicyPort, path: str, errors: FieldErrors) -> None:
-    if port.protocol not in names.PROTOCOLS:
-        errors.not_supported(f"{path}.protocol", port.protocol, names.PROTOCOLS, in_order=True)
+    errors.enum(path, port, "protocol")
     if port.HasField("port") and port.port.type == 0:
         number = port.port.intVal
         errors.invalid_for_each(f"{path}.port", number, names.port(number))

@@ -21,7 +21,7 @@ def validate_runtime_class(class_: RuntimeClass, errors: FieldErrors) -> None:
     validate_tolerations(class_.scheduling.tolerations, "scheduling.tolerations", errors)
     for index, toleration in enumerate(class_.scheduling.tolerations):
         if any(equal(toleration, other) for other in class_.scheduling.tolerations[:index]):
-            errors.duplicate(f"scheduling.tolerations[{index}]", toleration.key)
+            errors.duplicate(f"scheduling.tolerations[{index}]", toleration)
 
 
 def validate_runtime_class_update(new: RuntimeClass, old: RuntimeClass, errors: FieldErrors) -> None:

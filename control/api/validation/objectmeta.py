@@ -3,14 +3,15 @@
 from collections.abc import Mapping, Sequence
 
 from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
+from control.api.checks.field_errors import IMMUTABLE, FieldErrors
 from control.api.fieldmanager.managedfields import MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX
 from control.api.kind import Kind, load
+from control.api.serialization.fields import enum_of
 from protos.k8s.core_v1_pb2 import NodeSelectorRequirement
 from protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, ObjectMeta
 
 ANNOTATIONS_BYTES_MAX = 256 << 10
-SELECTOR_OPERATORS = ("In", "NotIn", "Exists", "DoesNotExist")
+SELECTOR_OPERATORS = enum_of(LabelSelectorRequirement, "operator")
 FINALIZERS = ("kubernetes", "orphan", "foregroundDeletion")
 """Finalizers that need no domain."""
 
@@ -69,8 +70,8 @@ def validate_annotations(annotations: Mapping[str, str], path: str, errors: Fiel
 def _validate_owners(meta: ObjectMeta, path: str, errors: FieldErrors) -> None:
     controller = ""
     for owner in meta.ownerReferences:
-        if not owner.apiVersion:
-            errors.invalid(f"{path}.apiVersion", "", "version must not be empty")
+        if not owner.apiVersion.rpartition("/")[2] or names.group_version(owner.apiVersion):
+            errors.invalid(f"{path}.apiVersion", owner.apiVersion, "version must not be empty")
         for name in ("kind", "name", "uid"):
             if not getattr(owner, name):
                 errors.invalid(f"{path}.{name}", "", "must not be empty")
@@ -169,3 +170,6 @@ def validate_meta_update(new: ObjectMeta, old: ObjectMeta, errors: FieldErrors) 
             errors.forbidden("metadata.finalizers", message)
     for name in ("name", "namespace", "uid", "creationTimestamp"):
         errors.immutable(f"metadata.{name}", getattr(new, name), getattr(old, name))
+    for name in ("deletionTimestamp", "deletionGracePeriodSeconds"):
+        if new.HasField(name) and not old.HasField(name):
+            errors.invalid(f"metadata.{name}", getattr(new, name), IMMUTABLE)

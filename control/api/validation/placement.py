@@ -4,17 +4,17 @@ from collections.abc import Iterable, Sequence
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
-from control.api.validation.objectmeta import SELECTOR_OPERATORS, validate_requirement, validate_selector
+from control.api.serialization.fields import enum_of
+from control.api.validation.objectmeta import validate_requirement, validate_selector
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import LabelSelector
 
-NODE_OPERATORS = (*SELECTOR_OPERATORS, "Gt", "Lt")
-EFFECTS = ("NoSchedule", "PreferNoSchedule", "NoExecute")
+NODE_OPERATORS = enum_of(core.NodeSelectorRequirement, "operator")
+EFFECTS = enum_of(core.Taint, "effect")
 REQUIRED, PREFERRED = (
     "requiredDuringSchedulingIgnoredDuringExecution",
     "preferredDuringSchedulingIgnoredDuringExecution",
 )
-ACTIONS = ("DoNotSchedule", "ScheduleAnyway")
 
 
 def validate_tolerations(tolerations: Iterable[core.Toleration], path: str, errors: FieldErrors) -> None:
@@ -38,7 +38,8 @@ def _validate_toleration(toleration: core.Toleration, path: str, errors: FieldEr
         if problems:
             errors.invalid(f"{path}.operator", toleration.value, ";".join(problems))
     elif operator != "Exists":
-        errors.not_supported(f"{path}.operator", operator, ("Equal", "Exists"))
+        known = enum_of(toleration, "operator")  # the last two need a feature gate
+        errors.not_supported(f"{path}.operator", operator, known if operator in known else known[:2], in_order=True)
     elif toleration.value:
         errors.invalid(f"{path}.operator", toleration.value, "value must be empty when `operator` is 'Exists'")
     errors.one_of(f"{path}.effect", toleration.effect, EFFECTS, required=False, in_order=True)
@@ -53,15 +54,13 @@ def validate_spread(constraints: Sequence[core.TopologySpreadConstraint], path: 
             errors.invalid(f"{at}.maxSkew", constraint.maxSkew, "must be greater than zero")
         if not constraint.topologyKey:
             errors.required(f"{at}.topologyKey", "can not be empty")
-        if constraint.whenUnsatisfiable not in ACTIONS:
-            errors.not_supported(f"{at}.whenUnsatisfiable", constraint.whenUnsatisfiable, ACTIONS)
+        errors.enum(at, constraint, "whenUnsatisfiable")
         if pairs[index] in pairs[index + 1 :]:
             pair = f"{{{constraint.topologyKey}, {constraint.whenUnsatisfiable}}}"
             errors.duplicate(f"{at}.{{topologyKey, whenUnsatisfiable}}", pair)
         _validate_domains(constraint, f"{at}.minDomains", errors)
         for name in ("nodeAffinityPolicy", "nodeTaintsPolicy"):
-            if constraint.HasField(name) and getattr(constraint, name) not in ("Honor", "Ignore"):
-                errors.not_supported(f"{at}.{name}", getattr(constraint, name), ("Honor", "Ignore"))
+            errors.enum(at, constraint, name)
         _validate_label_keys(constraint, at, errors)
         validate_selector(constraint.labelSelector, f"{at}.labelSelector", errors)
 

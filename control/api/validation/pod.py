@@ -11,7 +11,9 @@ from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
 from control.api.checks.go_format import go_json
 from control.api.formats.quantity import QuantityError
+from control.api.pods import apparmor
 from control.api.pods.resources import HUGE_PAGES, amounts, container_total, text_of
+from control.api.serialization.fields import enum_of
 from control.api.validation.containers import (
     Pod,
     all_containers,
@@ -20,7 +22,7 @@ from control.api.validation.containers import (
     validate_network,
 )
 from control.api.validation.objectmeta import validate_annotations, validate_labels
-from control.api.validation.operating_system import validate_for_system
+from control.api.validation.operating_system import validate_for_system, validate_windows_options
 from control.api.validation.placement import validate_affinity, validate_spread, validate_tolerations
 from control.api.validation.references import validate_env_volumes
 from control.api.validation.resources import validate_requirements
@@ -28,16 +30,16 @@ from control.api.validation.security import validate_pod_security
 from control.api.validation.volumes import validate_volumes
 from protos.k8s import core_v1_pb2 as core
 
-RESTART_POLICIES = ("Always", "OnFailure", "Never")
-DNS_POLICIES = ("ClusterFirstWithHostNet", "ClusterFirst", "Default", "None")
-PREEMPTION_POLICIES = ("PreemptLowerPriority", "Never")
-SYSTEMS = ("linux", "windows")
+RESTART_POLICIES = enum_of(core.PodSpec, "restartPolicy")
+DNS_POLICIES = enum_of(core.PodSpec, "dnsPolicy")
+PREEMPTION_POLICIES = enum_of(core.PodSpec, "preemptionPolicy")
+SYSTEMS = enum_of(core.PodOS, "name")
 DEADLINE_S_MAX = 2**31 - 1
 HOSTNAME_MAX = 64
 NAMESERVERS_MAX, SEARCHES_MAX, SEARCH_CHARS_MAX = 3, 32, 2048
 
 MIRROR, DELETION_COST = "kubernetes.io/config.mirror", "controller.kubernetes.io/pod-deletion-cost"
-APPARMOR = "container.apparmor.security.beta.kubernetes.io/"
+SECCOMP = ("seccomp.security.alpha.kubernetes.io/pod", "container.seccomp.security.alpha.kubernetes.io/")
 """Annotations that are validated, or their prefixes."""
 
 
@@ -61,6 +63,22 @@ def validate_new_pod(pod: core.Pod, errors: FieldErrors) -> None:
         errors.forbidden("spec.ephemeralContainers", "cannot be set on create")
     if pod.spec.nodeName and pod.spec.schedulingGates:
         errors.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared")
+    _validate_apparmor_agrees(pod.metadata.annotations, pod.spec, "spec", errors)
+
+
+def _validate_apparmor_agrees(
+    annotations: Mapping[str, str], spec: core.PodSpec, path: str, errors: FieldErrors
+) -> None:
+    for at, container in all_containers(spec, path) if annotations else ():
+        own, at = container.securityContext.appArmorProfile, f"{at}.securityContext.appArmorProfile"
+        profile = own if own.type else spec.securityContext.appArmorProfile
+        annotated = apparmor.annotated_profile(annotations, container.name)
+        if annotated is None or profile.type not in enum_of(profile, "type"):
+            continue
+        if annotated.type != profile.type:
+            errors.forbidden(f"{at}.type", "apparmor type in annotation and field must match")
+        elif profile.type == "Localhost" and annotated != profile:
+            errors.forbidden(f"{at}.localhostProfile", "apparmor profile in annotation and field must match")
 
 
 def validate_template(template: core.PodTemplateSpec, path: str, errors: FieldErrors) -> None:
@@ -69,6 +87,7 @@ def validate_template(template: core.PodTemplateSpec, path: str, errors: FieldEr
     validate_annotations(template.metadata.annotations, f"{path}.annotations", errors)
     _validate_annotations(template.metadata.annotations, template.spec, f"{path}.annotations", errors)
     validate_pod_spec(template.spec, f"{path}.spec", errors)
+    _validate_apparmor_agrees(template.metadata.annotations, template.spec, f"{path}.spec", errors)
     if template.spec.ephemeralContainers:
         errors.forbidden(f"{path}.spec.ephemeralContainers", "ephemeral containers not allowed in pod template")
 
@@ -81,7 +100,11 @@ def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, pa
     if not re.fullmatch("0|-?[1-9][0-9]{0,9}", cost) or not -(2**31) <= int(cost) < 2**31:
         errors.invalid(f"{path}[{DELETION_COST}]", cost, "must be a 32bit integer")
     for key in annotations:
-        name = key.removeprefix(APPARMOR)
+        if key.startswith(SECCOMP) and not re.fullmatch(
+            "(runtime|docker)/default|unconfined|localhost/.*", annotations[key]
+        ):
+            errors.invalid(f"{path}.{key}", annotations[key], "must be a valid seccomp profile")
+        name = key.removeprefix(apparmor.APPARMOR_CONTAINER)
         if name != key and name not in {container.name for _, container in all_containers(spec, "")}:
             errors.invalid(f"{path}[{key}]", name, "container not found")
         if name != key and not re.fullmatch("|runtime/default|unconfined|localhost/.*", profile := annotations[key]):
@@ -100,6 +123,7 @@ def validate_pod_spec(spec: core.PodSpec, path: str, errors: FieldErrors, pod: c
     errors.one_of(f"{path}.dnsPolicy", spec.dnsPolicy, DNS_POLICIES, in_order=True)
     validate_labels(spec.nodeSelector, f"{path}.nodeSelector", errors)
     validate_pod_security(spec, path, errors)
+    validate_windows_options(spec, path, errors)
     validate_affinity(spec.affinity, f"{path}.affinity", errors)
     _validate_dns(spec, f"{path}.dnsConfig", errors)
     _validate_gates(spec, path, errors)

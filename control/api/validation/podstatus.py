@@ -9,7 +9,6 @@ from control.api.pods.restarts import can_restart_all, should_restart
 from protos.k8s import core_v1_pb2 as core
 
 SYSTEM_CONDITIONS = ("PodScheduled", "Ready", "Initialized")
-HEALTH = ("Healthy", "Unhealthy", "Unknown")
 MESSAGE_MAX = 1024
 
 
@@ -23,6 +22,8 @@ def validate_pod_status(new: core.Pod, old: core.Pod, errors: FieldErrors) -> No
     errors.immutable("status.qosClass", status.qosClass, old.status.qosClass)
     _validate_transitions(new, old, errors)
     _validate_claims(status.resourceClaimStatuses, spec, errors)
+    if status.HasField("extendedResourceClaimStatus"):
+        _validate_extended_claim(status.extendedResourceClaimStatus, spec, errors)
     _validate_addresses(status.podIPs, old.status.podIPs, "status.podIPs", errors)
     if status.hostIPs and status.hostIP != status.hostIPs[0].ip:
         errors.invalid("status.hostIPs[0].ip", status.hostIPs[0].ip, "must be equal to `hostIP`")
@@ -112,8 +113,7 @@ def _validate_allocated(name: str, spec: core.Container, path: str, errors: Fiel
 
 
 def _validate_device(device: core.ResourceHealth, path: str, errors: FieldErrors) -> None:
-    if device.health not in HEALTH:
-        errors.not_supported(f"{path}.health", device.health, HEALTH)
+    errors.enum(path, device, "health")
     if device.HasField("message"):
         if not device.message:
             errors.required(f"{path}.message", "must be non-empty if specified")
@@ -136,6 +136,21 @@ def _validate_claims(statuses: Sequence[core.PodResourceClaimStatus], spec: core
         if status.HasField("resourceClaimName"):
             name = status.resourceClaimName
             errors.invalid_for_each(f"{path}.resourceClaimName", name, names.dns_subdomain(name))
+
+
+def _validate_extended_claim(
+    claim: core.PodExtendedResourceClaimStatus, spec: core.PodSpec, errors: FieldErrors
+) -> None:
+    path = "status.extendedResourceClaimStatus"
+    containers = {container.name for container in (*spec.initContainers, *spec.containers)}
+    if not claim.requestMappings:
+        errors.required(f"{path}.requestMappings", "at least one request mapping is required")
+    for index, mapping in enumerate(claim.requestMappings):
+        if mapping.containerName not in containers:
+            message = "must match the name of an entry in spec.initContainers.name or spec.containers.name"
+            errors.invalid(f"{path}.requestMappings[{index}].containerName", mapping.containerName, message)
+        errors.invalid_for_each(f"{path}.requestName", mapping.requestName, names.dns_label(mapping.requestName))
+    errors.name(f"{path}.resourceClaimName", claim.resourceClaimName, names.dns_subdomain)
 
 
 def _validate_addresses(

@@ -1,13 +1,14 @@
 """Which fields of a pod may change once it exists. Source: Kubernetes, "Pod update and replacement"."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from control.api.checks import names
 from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.meta import copy_of, equal
+from control.api.pods import apparmor
 from control.api.serialization.encode import encode
 from control.api.validation.placement import REQUIRED
-from control.api.validation.pod import DEADLINE_S_MAX
+from control.api.validation.pod import DEADLINE_S_MAX, MIRROR
 from protos.k8s import core_v1_pb2 as core
 
 MUTABLE = (
@@ -22,6 +23,7 @@ ADDITIONS = "only additions are allowed (no mutations or deletions)"
 
 def validate_pod_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """Only a few fields of a pod's spec may change."""
+    _validate_annotations(new.metadata.annotations, old.metadata.annotations, errors)
     for name in ("containers", "initContainers"):
         if len(getattr(new.spec, name)) != len(getattr(old.spec, name)):
             errors.forbidden(f"spec.{name}", "pod updates may not add or remove containers")
@@ -43,6 +45,15 @@ def validate_pod_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> No
         errors.forbidden("spec", f"pod updates may not change fields other than {MUTABLE}\nchanged: {changed}")
 
 
+def _validate_annotations(new: Mapping[str, str], old: Mapping[str, str], errors: FieldErrors) -> None:
+    for key in sorted({*new, *old}):
+        if (key == MIRROR or key.startswith(apparmor.APPARMOR_CONTAINER)) and new.get(key) != old.get(key):
+            subject = "mirror pod annotation" if key == MIRROR else "AppArmor annotations"
+            errors.forbidden(
+                f"metadata.annotations[{key}]", f"may not {'remove or update' if key in old else 'add'} {subject}"
+            )
+
+
 def _validate_deadline(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors) -> None:
     path, seconds = "spec.activeDeadlineSeconds", new.activeDeadlineSeconds
     if new.HasField("activeDeadlineSeconds"):
@@ -55,9 +66,7 @@ def _validate_deadline(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors
 
 def _same_toleration(one: core.Toleration, other: core.Toleration) -> bool:
     """Whether two tolerations are equal, apart from their tolerationSeconds."""
-    return (one.key, one.operator or "Equal", one.value, one.effect) == (
-        other.key, other.operator or "Equal", other.value, other.effect,
-    )  # fmt: skip
+    return (one.key, one.operator, one.value, one.effect) == (other.key, other.operator, other.value, other.effect)
 
 
 def _validate_directives(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors) -> None:

@@ -5,12 +5,12 @@ from control.api.cel.declarations import MUTATION, policy_scope, validate_expres
 from control.api.cel.values import RESERVED
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.webhooks import OPERATIONS, validate_conditions, validate_rules
 from protos.k8s import admissionregistration_v1_pb2 as admission
 
-REASONS = ("Forbidden", "Invalid", "RequestEntityTooLarge")
-ACTIONS = ("Audit", "Deny", "Warn")
+ACTIONS = enum_of(admission.ValidatingAdmissionPolicyBindingSpec, "validationActions")
 MUTATING_OPERATIONS = {*OPERATIONS} - {"DELETE"}
 PATCHES = {"ApplyConfiguration": "applyConfiguration", "JSONPatch": "jsonPatch"}
 
@@ -29,12 +29,17 @@ def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, erro
             validate_expression(rule.messageExpression, "message", scope, f"{path}.messageExpression", errors)
         if "\n" in rule.message.strip():
             errors.invalid(f"{path}.message", rule.message, "must not contain line breaks")
-        if rule.HasField("reason") and rule.reason not in REASONS:
-            errors.not_supported(f"{path}.reason", rule.reason, REASONS)
+        errors.enum(path, rule, "reason")
     keys: set[str] = set()
     for index, annotation in enumerate(spec.auditAnnotations):
         path = f"spec.auditAnnotations[{index}]"
-        errors.unique_name(f"{path}.key", annotation.key, names.qualified, keys)
+        if policy.metadata.name:
+            errors.name(f"{path}.key", f"{policy.metadata.name}/{annotation.key}", names.qualified)
+        else:
+            errors.invalid(f"{path}.key", annotation.key, "requires metadata.name be non-empty")
+        if annotation.key in keys:
+            errors.duplicate(f"{path}.key", annotation.key)
+        keys.add(annotation.key)
         validate_expression(annotation.valueExpression, "annotation", scope, f"{path}.valueExpression", errors)
 
 
@@ -42,12 +47,10 @@ def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, errors: 
     """Check the match constraints, and every mutation."""
     spec = policy.spec
     scope = _validate_policy(spec, policy_scope(spec) | MUTATION, errors)
-    errors.one_of("spec.reinvocationPolicy", spec.reinvocationPolicy, ("Never", "IfNeeded"))
+    errors.one_of("spec.reinvocationPolicy", spec.reinvocationPolicy, enum_of(spec, "reinvocationPolicy"))
     if not spec.mutations:
         errors.required("spec.mutations", "mutations must contain at least one item")
-    operations = {name for rule in spec.matchConstraints.resourceRules for name in rule.ruleWithOperations.operations}
-    for operation in sorted(operations - MUTATING_OPERATIONS):
-        errors.not_supported("spec.matchConstraints.resourceRules.operations", operation, MUTATING_OPERATIONS)
+    _validate_mutating_operations(spec.matchConstraints, "spec.matchConstraints", errors)
     for index, mutation in enumerate(spec.mutations):
         path = f"spec.mutations[{index}]"
         errors.one_of(f"{path}.patchType", mutation.patchType, [*PATCHES])
@@ -60,6 +63,12 @@ def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, errors: 
                 validate_expression(getattr(mutation, member).expression, member, scope, f"{at}.expression", errors)
             else:
                 errors.required(at, f"must {condition}")
+
+
+def _validate_mutating_operations(match: admission.MatchResources, path: str, errors: FieldErrors) -> None:
+    operations = {name for rule in match.resourceRules for name in rule.ruleWithOperations.operations}
+    for operation in sorted(operations - MUTATING_OPERATIONS):
+        errors.not_supported(f"{path}.resourceRules.operations", operation, MUTATING_OPERATIONS)
 
 
 def _validate_policy(
@@ -126,11 +135,13 @@ def validate_binding(
         errors.one_of(
             "spec.paramRef.parameterNotFoundAction",
             spec.paramRef.parameterNotFoundAction,
-            ("Deny", "Allow"),
+            enum_of(spec.paramRef, "parameterNotFoundAction"),
             in_order=True,
         )
     if spec.HasField("matchResources"):
         _validate_match(spec.matchResources, "spec.matchResources", errors)
+    if isinstance(binding, admission.MutatingAdmissionPolicyBinding):
+        _validate_mutating_operations(spec.matchResources, "spec.matchResources", errors)
 
 
 def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBinding, errors: FieldErrors) -> None:
@@ -140,7 +151,8 @@ def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBind
     if not actions:
         errors.required("spec.validationActions", "at least one validation action is required")
     for index, action in enumerate(actions):
-        errors.one_of(f"spec.validationActions[{index}]", action, ACTIONS)
+        if action not in ACTIONS:
+            errors.not_supported(f"spec.validationActions[{index}]", action, ACTIONS)
         if action in actions[:index]:
             errors.duplicate(f"spec.validationActions[{index}]", action)
     if {"Deny", "Warn"} <= set(actions):

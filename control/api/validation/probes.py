@@ -8,7 +8,6 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.intstr_pb2 import IntOrString
 
 HANDLERS = ("exec", "httpGet", "tcpSocket", "grpc", "sleep")
-SCHEMES = ("HTTP", "HTTPS")
 
 
 def validate_probe(name: str, probe: core.Probe, path: str, errors: FieldErrors) -> None:
@@ -46,8 +45,7 @@ def _validate_action(name: str, action: Any, path: str, grace_s: int, errors: Fi
         errors.required(f"{path}.command")
     elif name == "httpGet":
         validate_target(action.port, f"{path}.port", errors)
-        if action.scheme not in SCHEMES:
-            errors.not_supported(f"{path}.scheme", action.scheme, SCHEMES)
+        errors.enum(path, action, "scheme")
         for header in action.httpHeaders:
             errors.invalid_for_each(f"{path}.httpHeaders", header.name, names.header(header.name))
     elif name == "tcpSocket":

@@ -76,7 +76,7 @@ def _validate_amounts(amounts: Mapping[str, Quantity], path: str, errors: FieldE
 def validate_quota_update(new: core.ResourceQuota, old: core.ResourceQuota, errors: FieldErrors) -> None:
     """The scopes cannot change."""
     if set(new.spec.scopes) != set(old.spec.scopes):
-        errors.invalid("spec.scopes", list(new.spec.scopes), "field is immutable")
+        errors.invalid("spec.scopes", list(new.spec.scopes) or NULL, "field is immutable")
 
 
 def _validate_scopes(scopes: Sequence[str], hard: Iterable[str], errors: FieldErrors) -> None:

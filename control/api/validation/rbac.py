@@ -3,11 +3,12 @@
 from control.api.checks import names
 from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.checks.go_format import go_json
+from control.api.serialization.fields import enum_of
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s import rbac_v1_pb2 as rbac
 
 GROUP = "rbac.authorization.k8s.io"
-SUBJECTS = ("ServiceAccount", "User", "Group")
+SUBJECTS = enum_of(rbac.Subject, "kind")
 
 
 def validate_role(role: rbac.Role | rbac.ClusterRole, errors: FieldErrors) -> None:

@@ -8,9 +8,10 @@ from collections.abc import Iterator, Sequence
 from control.api.checks.field_errors import FieldErrors
 from control.api.meta import copy_of, equal
 from control.api.pods.qos import RESOURCES, qos_class
+from control.api.serialization.fields import enum_of
 from protos.k8s import core_v1_pb2 as core
 
-RESTARTS = ("NotRequired", "RestartContainer")
+RESTARTS = enum_of(core.ContainerResizePolicy, "restartPolicy")
 
 
 def validate_resize_policy(

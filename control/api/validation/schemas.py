@@ -12,12 +12,14 @@ from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
 from control.api.custom.definitions import child_schemas
 from control.api.formats.patterns import PatternError, regex
+from control.api.serialization.fields import enum_of
 from control.api.serialization.pruning import EMBEDDED, INT_OR_STRING, META, PRESERVE, prune
-from control.api.validation.custom import check_part
+from control.api.validation.custom import check_part, known_format
+from protos.k8s.apiextensions_v1_pb2 import JSONSchemaProps, ValidationRule
 
 Schema = dict[str, Any]
 MAP_TYPE = "x-kubernetes-map-type"
-TYPES = ("array", "boolean", "integer", "number", "object", "string")
+TYPES = enum_of(JSONSchemaProps, "type")
 UNSUPPORTED_KEYWORDS = ("id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref")
 ROOT_KEYWORDS = (
     *("Description", "Type", "Format", "Title", "Maximum", "ExclusiveMaximum", "Minimum", "ExclusiveMinimum"),
@@ -32,7 +34,7 @@ UNSET = {
     **dict.fromkeys(("nullable", PRESERVE, EMBEDDED, INT_OR_STRING), "false"),
 }
 """The state that such a keyword must be in, for the message; the default is "empty"."""
-REASONS = ("FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired")
+REASONS = enum_of(ValidationRule, "reason")
 """The reasons that a CEL rule can report for an object that violates it."""
 INT_OR_STRING_TYPES = [{"type": "integer"}, {"type": "string"}]
 IN_ROOT = "must not specify anything other than name and generateName, but metadata is implicitly specified"
@@ -66,6 +68,22 @@ def check_schema(schema: Schema, path: str, errors: FieldErrors, has_status: boo
                 errors.forbidden(f"{at}.{EMBEDDED}", "must not be used inside of resource meta")
     if not errors.causes and any("$schema" in node for _, node in nodes):
         errors.invalid(path, "", "OpenAPIV3Schema 'schema' is not supported")
+
+
+def unknown_formats(root: JSONSchemaProps) -> Iterator[str]:
+    """The formats in a schema that Kubernetes does not know."""
+    pending = [root]
+    while pending:
+        schema = pending.pop()
+        if schema.format and not known_format({"type": schema.type or "string", "format": schema.format}):
+            yield schema.format
+        for field, value in schema.ListFields():
+            if field.name == "properties":
+                pending += value.values()
+            elif field.name in ("items", "additionalProperties", "not"):
+                pending.append(value if field.name == "not" else value.schema)
+            elif field.name in ("allOf", "anyOf", "oneOf"):
+                pending += value
 
 
 def _walk(schema: Schema, path: str) -> Iterator[tuple[str, Schema]]:
@@ -214,8 +232,8 @@ def _check_rules(rules: Iterable[Schema], path: str, errors: FieldErrors) -> Non
 
 def _check_list_type(schema: Schema, path: str, errors: FieldErrors) -> None:
     for name, type_, known in (
-        (LIST_TYPE, "array", ("atomic", "set", "map")),
-        (MAP_TYPE, "object", ("atomic", "granular")),
+        (LIST_TYPE, "array", enum_of(JSONSchemaProps, LIST_TYPE)),
+        (MAP_TYPE, "object", enum_of(JSONSchemaProps, MAP_TYPE)),
     ):
         if name in schema:
             _require(schema, "type", type_, f"{name} is specified", path, errors)

@@ -33,12 +33,8 @@ def validate_pod_security(spec: core.PodSpec, path: str, errors: FieldErrors) ->
     _validate_sysctls(spec, f"{at}.sysctls", errors)
     errors.enum(at, security, "fsGroupChangePolicy")
     _validate_profiles(security, at, errors)
-    for name, known in (
-        ("supplementalGroupsPolicy", ("Merge", "Strict")),
-        ("seLinuxChangePolicy", ("Recursive",)),
-    ):
-        if security.HasField(name) and getattr(security, name) not in known:
-            errors.not_supported(f"{at}.{name}", getattr(security, name), known)
+    errors.enum(at, security, "supplementalGroupsPolicy")
+    errors.enum(at, security, "seLinuxChangePolicy")
 
 
 def validate_container_security(
@@ -48,8 +44,7 @@ def validate_container_security(
     for name in ("runAsUser", "runAsGroup"):
         _validate_id(getattr(security, name), f"{path}.{name}", errors)
     if security.HasField("procMount"):
-        if security.procMount not in ("Default", "Unmasked"):
-            errors.not_supported(f"{path}.procMount", security.procMount, ("Default", "Unmasked"))
+        errors.enum(path, security, "procMount")
         if security.procMount == "Unmasked" and host_users:
             errors.invalid(f"{path}.procMount", "Unmasked", "`hostUsers` must be false to use `Unmasked`")
     _validate_seccomp(security, f"{path}.seccompProfile", errors)

@@ -5,18 +5,19 @@ from collections.abc import Sequence
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors, Verbatim
+from control.api.serialization.fields import enum_of
 from control.api.validation.objectmeta import validate_labels
 from control.api.validation.probes import validate_target
 from protos.k8s import core_v1_pb2 as core
 
-TYPES = ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")
+TYPES = enum_of(core.ServiceSpec, "type")
 NODE_PORTS = ("NodePort", "LoadBalancer")
 HEADLESS = "None"
 AFFINITY_S_MAX = 86400
-DISTRIBUTIONS = ("PreferClose", "PreferSameZone", "PreferSameNode")
-POLICIES = ("Cluster", "Local")
-FAMILIES, FAMILY_POLICIES = ("IPv4", "IPv6"), ("PreferDualStack", "RequireDualStack", "SingleStack")
+POLICIES = enum_of(core.ServiceSpec, "externalTrafficPolicy")
+FAMILIES = enum_of(core.ServiceSpec, "ipFamilies")
 ONLY_LOAD_BALANCER = "may only be used when `type` is 'LoadBalancer'"
+SOURCE_RANGES = "service.beta.kubernetes.io/load-balancer-source-ranges"
 UNCHANGED = "may not change once set"
 
 
@@ -35,13 +36,14 @@ def validate_service(service: core.Service, errors: FieldErrors) -> None:
     validate_labels(spec.selector, "spec.selector", errors)
     _validate_affinity(spec, errors)
     if spec.type != "ExternalName":
-        _validate_addresses(spec, errors)
+        validate_addresses(spec, errors)
     for index, address in enumerate(spec.externalIPs):
         problems = names.ip(address) or names.endpoint_ip(address)
         errors.invalid_for_each(f"spec.externalIPs[{index}]", address, problems)
     errors.one_of("spec.type", spec.type, TYPES)
     _validate_unique_ports(spec, errors)
     _validate_load_balancer(spec, errors)
+    _validate_source_annotation(service, errors)
     _validate_policies(service, errors)
 
 
@@ -64,21 +66,21 @@ def _validate_port(
     if port.name or is_one_of_many:
         errors.unique_name(f"{path}.name", port.name, names.dns_label, seen)
     errors.invalid_for_each(f"{path}.port", port.port, names.port(port.port))
-    errors.one_of(f"{path}.protocol", port.protocol, names.PROTOCOLS)
+    errors.one_of(f"{path}.protocol", port.protocol, enum_of(port, "protocol"))
     validate_target(port.targetPort, f"{path}.targetPort", errors)
     if port.HasField("appProtocol"):
         errors.invalid_for_each(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
 
 
 def _validate_affinity(spec: core.ServiceSpec, errors: FieldErrors) -> None:
-    errors.one_of("spec.sessionAffinity", spec.sessionAffinity, ("ClientIP", "None"))
+    errors.one_of("spec.sessionAffinity", spec.sessionAffinity, enum_of(spec, "sessionAffinity"))
     timeout_s = spec.sessionAffinityConfig.clientIP.timeoutSeconds
     if spec.sessionAffinity == "ClientIP" and not 0 < timeout_s <= AFFINITY_S_MAX:
         detail = f"must be greater than 0 and less than {AFFINITY_S_MAX}"
         errors.invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", timeout_s, detail)
 
 
-def _validate_addresses(spec: core.ServiceSpec, errors: FieldErrors) -> None:
+def validate_addresses(spec: core.ServiceSpec, errors: FieldErrors) -> None:
     """Check the cluster IPs and their families."""
     path, addresses = "spec.clusterIPs", [*spec.clusterIPs]
     if spec.clusterIP and not addresses:
@@ -95,8 +97,7 @@ def _validate_addresses(spec: core.ServiceSpec, errors: FieldErrors) -> None:
             errors.not_supported(f"spec.ipFamilies[{index}]", family, FAMILIES)
         if family in spec.ipFamilies[:index]:
             errors.duplicate(f"spec.ipFamilies[{index}]", family)
-    if spec.HasField("ipFamilyPolicy") and spec.ipFamilyPolicy not in FAMILY_POLICIES:
-        errors.not_supported("spec.ipFamilyPolicy", spec.ipFamilyPolicy, FAMILY_POLICIES)
+    errors.enum("spec", spec, "ipFamilyPolicy")
     before = len(errors.causes)
     for index, address in enumerate(addresses):
         if index or address != HEADLESS:
@@ -152,6 +153,16 @@ def _validate_load_balancer(spec: core.ServiceSpec, errors: FieldErrors) -> None
             errors.forbidden("spec.loadBalancerClass", ONLY_LOAD_BALANCER)
 
 
+def _validate_source_annotation(service: core.Service, errors: FieldErrors) -> None:
+    ranges, path = service.metadata.annotations.get(SOURCE_RANGES), f"metadata.annotations[{SOURCE_RANGES}]"
+    if ranges is None or service.spec.loadBalancerSourceRanges:
+        return
+    if service.spec.type != "LoadBalancer":
+        errors.forbidden(path, ONLY_LOAD_BALANCER)
+    for text in ranges.split(",") if ranges.strip() else ():
+        errors.invalid_for_each(path, text.strip(), names.first_cidr(text.strip()))
+
+
 def _validate_policies(service: core.Service, errors: FieldErrors) -> None:
     """Check the traffic policies, the health check node port and the traffic distribution."""
     spec, path = service.spec, "spec.externalTrafficPolicy"
@@ -165,10 +176,8 @@ def _validate_policies(service: core.Service, errors: FieldErrors) -> None:
     elif port:
         detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'"
         errors.invalid("spec.healthCheckNodePort", port, detail)
-    if spec.HasField("internalTrafficPolicy") and spec.internalTrafficPolicy not in POLICIES:
-        errors.not_supported("spec.internalTrafficPolicy", spec.internalTrafficPolicy, POLICIES)
-    if spec.HasField("trafficDistribution") and spec.trafficDistribution not in DISTRIBUTIONS:
-        errors.not_supported("spec.trafficDistribution", spec.trafficDistribution, DISTRIBUTIONS, in_order=True)
+    errors.enum("spec", spec, "internalTrafficPolicy")
+    errors.enum("spec", spec, "trafficDistribution")
 
 
 def needs_health_port(service: core.Service) -> bool:
@@ -183,7 +192,8 @@ def validate_service_update(new: core.Service, old: core.Service, errors: FieldE
         for index, (address, before) in enumerate(zip(new.spec.clusterIPs, old.spec.clusterIPs, strict=False)):
             if address != before:
                 errors.invalid(f"spec.clusterIPs[{index}]", [*new.spec.clusterIPs], UNCHANGED)
-        if [*new.spec.ipFamilies][:1] != [*old.spec.ipFamilies][:1]:
+        is_headless = HEADLESS in (new.spec.clusterIP, old.spec.clusterIP)
+        if not is_headless and [*new.spec.ipFamilies][:1] != [*old.spec.ipFamilies][:1]:
             errors.invalid("spec.ipFamilies[0]", [*new.spec.ipFamilies], UNCHANGED)
     if types == {"LoadBalancer"}:
         errors.immutable_field("loadBalancerClass", new.spec, old.spec, detail=UNCHANGED)

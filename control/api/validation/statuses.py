@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.serialization.fields import enum_of
 from control.api.validation.conditions import validate_conditions
 from control.api.validation.resources import is_native, validate_amount, validate_resource, value_of
 from protos.k8s import apps_v1_pb2 as apps
@@ -22,13 +23,7 @@ if TYPE_CHECKING:
     from protos.k8s.resource_pb2 import Quantity
 
 REPLICAS = "cannot be greater than status.replicas"
-EXPANSIONS = (
-    "ControllerResizeInProgress",
-    "ControllerResizeInfeasible",
-    "NodeResizeInProgress",
-    "NodeResizeInfeasible",
-    "NodeResizePending",
-)
+EXPANSIONS = enum_of(core.PersistentVolumeClaimStatus, "allocatedResourceStatuses")
 """The states of a volume expansion."""
 
 # -- workloads ---------------------------------------------------------------------------------------------------
@@ -177,8 +172,8 @@ def validate_service_status(new: core.Service, old: core.Service, errors: FieldE
         _validate_ip(entry, before, path, errors)
         if entry.HasField("ipMode") and not entry.ip:
             errors.forbidden(f"{path}.ipMode", "may not be specified when `ip` is not set")
-        elif entry.HasField("ipMode") and entry.ipMode not in ("Proxy", "VIP"):
-            errors.not_supported(f"{path}.ipMode", entry.ipMode, ("Proxy", "VIP"))
+        elif entry.HasField("ipMode") and entry.ipMode not in enum_of(entry, "ipMode"):
+            errors.not_supported(f"{path}.ipMode", entry.ipMode, enum_of(entry, "ipMode"))
         _validate_host(entry, path, errors)
 
 

@@ -5,7 +5,8 @@ import posixpath
 from control.api import meta
 from control.api.checks import names
 from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.validation.claims import VOLUME_MODES, validate_class, validate_modes
+from control.api.serialization.fields import enum_of
+from control.api.validation.claims import validate_class, validate_modes
 from control.api.validation.placement import validate_node_selector
 from control.api.validation.resources import validate_positive
 from control.api.validation.volume_sources import check_csi_volume, validate_sources
@@ -36,8 +37,8 @@ ORDER = [
     "storageos",
     "csi",
 ]
-RECLAIM_POLICIES = ("Delete", "Recycle", "Retain")
-BINDING_MODES = ("Immediate", "WaitForFirstConsumer")
+RECLAIM_POLICIES = enum_of(core.PersistentVolumeSpec, "persistentVolumeReclaimPolicy")
+BINDING_MODES = enum_of(StorageClass, "volumeBindingMode")
 PARAMETERS_MAX, PARAMETERS_BYTES_MAX = 512, 256 << 10
 
 
@@ -62,9 +63,26 @@ def validate_volume(volume: core.PersistentVolume, errors: FieldErrors) -> None:
     if policy == "Recycle" and source.hostPath.path and posixpath.normpath(source.hostPath.path) == "/":
         errors.forbidden("spec.persistentVolumeReclaimPolicy", "may not be 'recycle' for a hostPath mount of '/'")
     validate_class(spec, "storageClassName", "spec", errors)
-    if spec.HasField("volumeMode") and spec.volumeMode not in VOLUME_MODES:
-        errors.not_supported("spec.volumeMode", spec.volumeMode, VOLUME_MODES)
+    errors.enum("spec", spec, "volumeMode")
     _validate_attributes(spec, errors)
+
+
+def validate_inline_volume(spec: core.PersistentVolumeSpec, path: str, errors: FieldErrors) -> None:
+    """Check the CSI volume in a VolumeAttachment, which has no PersistentVolume."""
+    context = "in the context of inline volumes"
+    for field, _ in spec.ListFields():
+        if field.name in ("claimRef", "capacity", "nodeAffinity", "storageClassName"):
+            errors.forbidden(f"{path}.{field.name}", f"may not be specified {context}")
+    if not spec.persistentVolumeSource.HasField("csi"):
+        errors.required(f"{path}.csi", f"has to be specified {context}")
+    if not spec.accessModes:
+        errors.required(f"{path}.accessModes")
+    validate_modes(spec.accessModes, f"{path}.accessModes", errors)
+    if spec.persistentVolumeReclaimPolicy not in ("", "Retain"):
+        errors.forbidden(f"{path}.persistentVolumeReclaimPolicy", f"may only be Retain {context}")
+    if spec.HasField("volumeMode") and spec.volumeMode != "Filesystem":
+        errors.forbidden(f"{path}.volumeMode", f"may not specify volumeMode other than Filesystem {context}")
+    validate_sources(spec.persistentVolumeSource, ORDER, path, errors, {"csi": check_csi_volume})
 
 
 def _validate_capacity(spec: core.PersistentVolumeSpec, errors: FieldErrors) -> None:
@@ -78,13 +96,11 @@ def _validate_capacity(spec: core.PersistentVolumeSpec, errors: FieldErrors) -> 
 
 
 def _validate_attributes(spec: core.PersistentVolumeSpec, errors: FieldErrors) -> None:
-    if not spec.HasField("volumeAttributesClassName"):
-        return
-    if not spec.volumeAttributesClassName:
-        errors.required("spec.volumeAttributesClassName", "an empty string is disallowed")
-    validate_class(spec, "volumeAttributesClassName", "spec", errors)
-    if not spec.persistentVolumeSource.HasField("csi"):
-        errors.required("spec.csi", "has to be specified when using volumeAttributesClassName")
+    if spec.HasField("volumeAttributesClassName"):
+        name = spec.volumeAttributesClassName
+        errors.name("spec.volumeAttributesClassName", name, names.dns_subdomain, "an empty string is disallowed")
+        if not spec.persistentVolumeSource.HasField("csi"):
+            errors.required("spec.csi", "has to be specified when using volumeAttributesClassName")
 
 
 def validate_volume_update(new: core.PersistentVolume, old: core.PersistentVolume, errors: FieldErrors) -> None:
@@ -96,8 +112,11 @@ def validate_volume_update(new: core.PersistentVolume, old: core.PersistentVolum
         errors.forbidden("spec.persistentvolumesource", "spec.persistentvolumesource is immutable after creation")
     modes = [spec.volumeMode if spec.HasField("volumeMode") else NULL for spec in (new.spec, old.spec)]
     errors.immutable("volumeMode", *modes)
+    if old.spec.HasField("volumeAttributesClassName") and not new.spec.HasField("volumeAttributesClassName"):
+        errors.forbidden("spec.volumeAttributesClassName", "update from non-nil value to nil is forbidden")
     if old.spec.HasField("nodeAffinity") and not meta.equal(new.spec.nodeAffinity, old.spec.nodeAffinity):
-        errors.invalid("nodeAffinity", None, "field is immutable, except for updating from beta label to GA")
+        value = None if new.spec.HasField("nodeAffinity") else NULL
+        errors.invalid("nodeAffinity", value, "field is immutable, except for updating from beta label to GA")
 
 
 def validate_storage_class(storage_class: StorageClass, errors: FieldErrors) -> None:

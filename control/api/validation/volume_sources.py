@@ -111,10 +111,11 @@ def _check_iscsi(
 ) -> None:
     for field, error_field in (("iqn", "iqn"), ("initiatorName", "initiatorname")):
         name = getattr(source, field)
-        if name and name[:3] not in ISCSI_NAMES:
-            errors.invalid(f"{path}.{error_field}", name, "must be valid format starting with iqn, eui, or naa")
-        elif name and not re.fullmatch(ISCSI_NAMES[name[:3]], name):
-            errors.invalid(f"{path}.{error_field}", name, "must be valid format")
+        if source.HasField(field) and not re.fullmatch("|".join(ISCSI_NAMES.values()), name):
+            has_hint = name[:3] not in ISCSI_NAMES and isinstance(source, core.ISCSIVolumeSource)
+            errors.invalid(
+                f"{path}.{error_field}", name, "must be valid format" + " starting with iqn, eui, or naa" * has_hint
+            )
         if field == "iqn":
             errors.invalid_for_each(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
             if (source.chapAuthDiscovery or source.chapAuthSession) and not source.HasField("secretRef"):
@@ -173,9 +174,17 @@ def _check_azure_disk(source: core.AzureDiskVolumeSource, path: str, errors: Fie
         errors.not_supported(f"{path}.diskURI", source.diskURI, [group if is_managed else blob])
 
 
+def _check_secret_reference(source: Any, path: str, errors: FieldErrors) -> None:
+    if source.HasField("secretRef"):
+        for field in ("name", "namespace"):  # a pod's reference has no namespace
+            if getattr(source.secretRef, field, None) == "":
+                errors.required(f"{path}.secretRef.{field}")
+
+
 def _check_storageos(
     source: core.StorageOSVolumeSource | core.StorageOSPersistentVolumeSource, path: str, errors: FieldErrors
 ) -> None:
+    _check_secret_reference(source, path, errors)
     for field in ("volumeName", "volumeNamespace"):
         if getattr(source, field):
             errors.invalid_for_each(f"{path}.{field}", getattr(source, field), names.dns_label(getattr(source, field)))
@@ -210,6 +219,7 @@ def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, errors: 
 CHECKS: dict[str, Check] = {
     "awsElasticBlockStore": _check_disk,
     "azureDisk": _check_azure_disk,
+    "cinder": _check_secret_reference,
     "fc": _check_fibre_channel,
     "flexVolume": _check_flex_volume,
     "flocker": _check_flocker,

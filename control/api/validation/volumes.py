@@ -66,7 +66,9 @@ def validate_volumes(
     for index, volume in enumerate(volumes):
         at, before = f"{path}[{index}]", len(errors.causes)
         source = volume.volumeSource
-        validate_sources(source, ORDER, at, errors, CHECKS)
+        source_name = validate_sources(source, ORDER, at, errors, CHECKS)
+        if source_name == "image" and pod_name and not source.image.reference:  # a template may leave it open
+            errors.required(f"{at}.image.reference")
         if source.HasField("ephemeral") and pod_name and volume.name:
             claim = f"{pod_name}-{volume.name}"
             messages = [f'PVC name "{claim}": {problem}' for problem in names.dns_subdomain(claim)]
@@ -125,8 +127,6 @@ def _check_ephemeral(source: core.EphemeralVolumeSource, path: str, errors: Fiel
 
 
 def _check_image(source: core.ImageVolumeSource, path: str, errors: FieldErrors) -> None:
-    if not source.reference:
-        errors.required(f"{path}.reference")
     errors.one_of(f"{path}.pullPolicy", source.pullPolicy, PULL_POLICIES)
 
 

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from control.api.cel.checker import Scope
 
 OPERATIONS = enum_of(RuleWithOperations, "operations")
-SCOPES = ("*", "Cluster", "Namespaced")
 REVIEWS = ("v1", "v1beta1")
 TIMEOUT_S_MAX = 30
 CONDITIONS_MAX = 64
@@ -152,14 +151,25 @@ def validate_rules(rules: Iterable[RuleWithOperations], path: str, errors: Field
             for number, value in enumerate(getattr(rule, name)):
                 if not value:
                     errors.required(f"{at}.{name}[{number}]")
+        _validate_subresources(rule.resources, f"{at}.resources", errors)
         if "*/*" in rule.resources and len(rule.resources) > 1:
             message = "if '*/*' is present, must not specify other resources"
             errors.invalid(f"{at}.resources", [*rule.resources], message)
         if "*" in rule.resources and any(value and "/" not in value and value != "*" for value in rule.resources):
             message = "if '*' is present, must not specify other resources without subresources"
             errors.invalid(f"{at}.resources", [*rule.resources], message)
-        if rule.HasField("scope") and rule.scope not in SCOPES:
-            errors.not_supported(f"{at}.scope", rule.scope, SCOPES)
+        errors.enum(at, rule, "scope")
+
+
+def _validate_subresources(resources: Sequence[str], path: str, errors: FieldErrors) -> None:
+    """An entry may not repeat what an earlier wildcard covers."""
+    seen = set()
+    for index, value in enumerate(resources):
+        resource, slash, subresource = value.partition("/")
+        for wildcard in (f"{resource}/*", f"*/{subresource}"):
+            if slash and wildcard in seen:
+                errors.invalid(f"{path}[{index}]", value, f"if '{wildcard}' is present, must not specify {value}")
+        seen.add(value)
 
 
 def _validate_wildcard_list(values: Sequence[str], path: str, label: str, errors: FieldErrors) -> None:

@@ -7,6 +7,7 @@ from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.checks.go_format import go_json
 from control.api.formats import selectors
 from control.api.meta import copy_of, equal
+from control.api.serialization.fields import enum_of
 from control.api.validation.claims import validate_claim_spec
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.pod import validate_template
@@ -17,7 +18,7 @@ from protos.k8s.intstr_pb2 import IntOrString
 from protos.k8s.meta_v1_pb2 import LabelSelector
 
 TEMPLATE = "spec.template"
-RETENTIONS = ("Retain", "Delete")
+RETENTIONS = enum_of(apps.StatefulSetPersistentVolumeClaimRetentionPolicy, "whenDeleted")
 
 
 def validate_pod_template_object(obj: core.PodTemplate, errors: FieldErrors) -> None:
@@ -65,7 +66,7 @@ def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, errors: Fie
         if strategy.HasField("rollingUpdate"):
             errors.forbidden(at, "may not be specified when strategy `type` is 'Recreate'")
     elif strategy.type != "RollingUpdate":
-        errors.not_supported(path, go_json(strategy), ("Recreate", "RollingUpdate"))
+        errors.not_supported(path, go_json(strategy), enum_of(strategy, "type"))
     else:
         for name in ("maxUnavailable", "maxSurge"):
             _validate_int_or_percent(getattr(rolling, name), f"{at}.{name}", errors)
@@ -90,7 +91,7 @@ def validate_daemon_set(daemons: apps.DaemonSet, errors: FieldErrors) -> None:
     if strategy.type == "RollingUpdate":
         _validate_daemons_update(strategy.rollingUpdate, f"{path}.rollingUpdate", errors)
     elif strategy.type != "OnDelete":
-        errors.not_supported(path, go_json(strategy), ("RollingUpdate", "OnDelete"), in_order=True)
+        errors.not_supported(path, go_json(strategy), enum_of(strategy, "type"), in_order=True)
     errors.at_least("spec.revisionHistoryLimit", spec.revisionHistoryLimit, 0)
 
 
@@ -110,7 +111,7 @@ def _validate_daemons_update(rolling: apps.RollingUpdateDaemonSet, path: str, er
 def validate_stateful_set(stateful: apps.StatefulSet, errors: FieldErrors) -> None:
     """Check the policies for pods and claims, the update strategy, the claims, the selector and the template."""
     spec = stateful.spec
-    if spec.podManagementPolicy not in ("OrderedReady", "Parallel"):
+    if spec.podManagementPolicy not in enum_of(spec, "podManagementPolicy"):
         message = "must be 'OrderedReady' or 'Parallel'"
         errors.invalid("spec.podManagementPolicy", spec.podManagementPolicy, message)
     _validate_ordered_update(spec.updateStrategy, "spec.updateStrategy", errors)

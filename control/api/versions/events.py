@@ -92,3 +92,5 @@ def validate_update(new: events.Event, old: events.Event, errors: FieldErrors) -
             errors.immutable(
                 name if name == "reportingController" else core_name, getattr(new, name), getattr(old, name)
             )
+    if new.related == old.related:
+        errors.immutable_field("related", new, old, parent="")

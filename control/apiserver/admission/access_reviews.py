@@ -1,6 +1,9 @@
 """Evaluates access and identity reviews, such as those that ``auth can-i`` and ``auth whoami`` create."""
 
+from control.api import errors
+from control.api.checks.field_errors import FieldErrors
 from control.api.meta import ObjectT
+from control.api.validation.reviews import validate_access_review
 from control.apiserver.auth import rbac
 from control.apiserver.auth.authorization import is_allowed, is_path_allowed
 from control.apiserver.identity import User
@@ -19,6 +22,10 @@ def evaluate_review(review: ObjectT, user: User, feed: Feed) -> ObjectT:
     elif isinstance(review, pb.SelfSubjectRulesReview):
         _list_rules(review, user, feed)
     elif isinstance(review, pb.SelfSubjectAccessReview | pb.SubjectAccessReview | pb.LocalSubjectAccessReview):
+        found = FieldErrors()
+        validate_access_review(review, found)
+        if found.causes:
+            raise errors.invalid(feed.kinds.by_message(review), "", found.causes)
         if not isinstance(review, pb.SelfSubjectAccessReview):
             user = User(review.spec.user, tuple(review.spec.groups))
         namespace = review.metadata.namespace if isinstance(review, pb.LocalSubjectAccessReview) else ""

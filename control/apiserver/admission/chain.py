@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any
 
 from control.api import meta
+from control.api.admission.normalization import normalize
 from control.api.fieldmanager import managedfields
 from control.api.meta import ApiObject
 from control.api.support.check import Finding
@@ -42,6 +43,8 @@ class AdmissionChain:
     def __init__(self, feed: Feed, enabled: Collection[str], assign_account: Callable[[Pod], Awaitable[Basis]]) -> None:
         self._feed, self.enabled, self._assign_account = feed, enabled, assign_account
         self.webhooks = Webhooks(feed, enabled)
+        self.disabled_gates: frozenset[str] = frozenset()
+        """The feature gates whose fields are dropped. A cluster keeps and reports these fields instead."""
 
     async def mutate(self, request: Request, receive: Step, prepare: Step, is_dynamic: bool) -> Basis:
         """Run steps 1 to 4 and the checking hooks on ``request.obj``; step 3 only if ``is_dynamic``.
@@ -51,11 +54,12 @@ class AdmissionChain:
         obj: Any = request.obj
         mutating = partial(self._run_hooks, admission.MUTATING_HOOKS, request)
         checking = partial(self._run_hooks, admission.CHECKING_HOOKS, request)
+        normalizing = partial(self._normalize, request)
         is_new_pod = request.verb == "create" and request.kind.native == "Pod"
         needs_account = is_new_pod and plugins.SERVICE_ACCOUNT in self.enabled
         basis = NOTHING
         if not is_dynamic and not needs_account:
-            await _edit(obj, receive, mutating, prepare, checking)  # each edit copies the object
+            await _edit(obj, receive, mutating, normalizing, prepare, checking)  # each edit copies the object
             return basis
 
         async def run_built_in(first: Step) -> None:
@@ -68,8 +72,12 @@ class AdmissionChain:
         if is_dynamic:
             restore = partial(_restore_invalid_entries, await compute(meta.copy_of, obj))
             await self.webhooks.mutate(request, lambda: run_built_in(restore))
-        await _edit(obj, prepare, checking)
+        await _edit(obj, normalizing, prepare, checking)
         return basis
+
+    def _normalize(self, request: Request, obj: ApiObject) -> None:
+        if not request.kind.custom and (request.subresource in ("", "resize") or self.disabled_gates):
+            normalize(obj, request.old, self.disabled_gates)
 
     def _run_hooks(self, hooks: tuple[tuple[str, admission.Hook], ...], request: Request, obj: ApiObject) -> None:
         name = request.name if request.old is not None else obj.metadata.name or obj.metadata.generateName

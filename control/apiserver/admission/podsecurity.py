@@ -11,7 +11,7 @@ from control.api.admission.podsecurity import Standard, standard_of, validate_la
 from control.api.checks.field_errors import FieldErrors
 from control.api.errors import forbidden, invalid
 from control.api.kinds import by_name
-from control.api.validation.pod import APPARMOR
+from control.api.pods.apparmor import APPARMOR_CONTAINER
 from control.apiserver.admission.admission import NAMESPACES
 from control.apiserver.admission.warnings import add
 from control.apiserver.requests.request import Request
@@ -74,7 +74,9 @@ def _violations(pod: Pod | PodTemplateSpec, standard: Standard) -> list[str]:
 
 def _checked_fields(pod: Pod | PodTemplateSpec) -> tuple[PodSpec, dict[str, str]]:
     """The parts of a pod that the standards check."""
-    return pod.spec, {key: value for key, value in pod.metadata.annotations.items() if key.startswith(APPARMOR)}
+    return pod.spec, {
+        key: value for key, value in pod.metadata.annotations.items() if key.startswith(APPARMOR_CONTAINER)
+    }
 
 
 def _pod_of(obj: Any, kind: str) -> Any:

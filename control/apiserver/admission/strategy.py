@@ -10,9 +10,12 @@ from collections.abc import Callable, Iterable, Mapping
 from operator import attrgetter
 from typing import Any
 
+from control.api.admission.normalization import DATA_SOURCES
 from control.api.defaults import set_defaults
 from control.api.kind import Kind, load
 from control.api.meta import ApiObject, copy_of, equal, set_condition
+from control.api.pods.apparmor import annotated_profile
+from control.api.pods.label_keys import merge_label_keys
 from control.api.pods.qos import qos_class
 from control.apiserver.admission import custom_strategy
 from protos.k8s import apps_v1_pb2 as apps
@@ -90,9 +93,6 @@ TYPE_SPECIFIC_FIELDS = {
     "loadBalancerClass": ("LoadBalancer",),
 }
 """Fields that only services of these types have."""
-
-DATA_SOURCES = (("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot"))
-"""The groups and kinds that the older field ``dataSource`` can refer to."""
 
 NAME_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 SUFFIX_LENGTH, NAME_MAX = 5, 63
@@ -260,7 +260,8 @@ def _keep_identity(new: ObjectMeta, old: ObjectMeta) -> None:
         if field.name not in IDENTITY:
             identity.ClearField(field.name)
     for name in IDENTITY:
-        new.ClearField(name)
+        if not name.startswith("deletion") or old.HasField("deletionTimestamp"):  # otherwise validation refuses it
+            new.ClearField(name)
     new.MergeFrom(identity)
 
 
@@ -283,11 +284,19 @@ def create_pod(pod: core.Pod) -> None:
         pod.status.conditions.add(
             type="PodScheduled", status="False", reason="SchedulingGated", message=message, lastTransitionTime=created
         )
-    labels = pod.metadata.labels
-    for constraint in pod.spec.topologySpreadConstraints:  # matchLabelKeys become part of the selector
-        for key in constraint.matchLabelKeys:
-            if key in labels and constraint.HasField("labelSelector"):
-                constraint.labelSelector.matchExpressions.add(key=key, operator="In", values=[labels[key]])
+    merge_label_keys(pod)
+    for container in (*pod.spec.initContainers, *pod.spec.containers) if pod.metadata.annotations else ():
+        profile = annotated_profile(pod.metadata.annotations, container.name)
+        is_implied = (
+            container.securityContext.HasField("appArmorProfile") or profile == pod.spec.securityContext.appArmorProfile
+        )
+        if profile is not None and not is_implied and pod.spec.os.name != "windows":
+            container.securityContext.appArmorProfile.CopyFrom(profile)
+
+
+def create_limit_range(limits: core.LimitRange) -> None:
+    """A LimitRange needs no name."""
+    limits.metadata.name = limits.metadata.name or limits.metadata.uid
 
 
 def trim_secret_references(account: core.ServiceAccount, old: core.ServiceAccount | None = None) -> None:
@@ -410,6 +419,9 @@ def create_volume(volume: core.PersistentVolume) -> None:
 
 def update_volume_status(new: core.PersistentVolume, old: core.PersistentVolume, now: Time) -> None:
     """Record when the phase changed, unless the writer has."""
+    new.status.phase = new.status.phase or "Pending"
+    if old.status.HasField("lastPhaseTransitionTime") and not new.status.HasField("lastPhaseTransitionTime"):
+        new.status.lastPhaseTransitionTime.CopyFrom(old.status.lastPhaseTransitionTime)
     if new.status.phase != old.status.phase and not _has_other_time(new.status, old.status):
         new.status.lastPhaseTransitionTime.CopyFrom(now)
 
@@ -433,6 +445,22 @@ def update_claim(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClai
         if not spec.HasField("dataSourceRef") and (spec.dataSource.apiGroup, spec.dataSource.kind) not in DATA_SOURCES:
             spec.ClearField("dataSource")
     _sync_data_source(spec)
+
+
+def update_claim_status(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, now: Time) -> None:
+    """A claim always has a phase."""
+    new.status.phase = new.status.phase or "Pending"
+
+
+def update_resource_claim_status(new: Any, old: Any, now: Time) -> None:
+    """Drop what drivers have reported about the devices that the update deallocates."""
+    after, before = (
+        {(item.driver, item.pool, item.device) for item in claim.status.allocation.devices.results}
+        for claim in (new, old)
+    )
+    for device in [*new.status.devices]:
+        if (device.driver, device.pool, device.device) in before - after:
+            new.status.devices.remove(device)
 
 
 def _sync_data_source(spec: core.PersistentVolumeClaimSpec) -> None:

@@ -92,7 +92,7 @@ async def settle_service(server: Server, new: core.Service | None, old: core.Ser
         try:
             await edit(new, lambda service: server.allocator.allocate(service, in_use, old))
         except NotAvailable as err:
-            raise errors.invalid(SERVICES, new.metadata.name, [err.cause]) from err
+            raise errors.invalid(SERVICES, new.metadata.name, err.causes) from err
     return clusterips.companions(new, old, server.feed)
 
 

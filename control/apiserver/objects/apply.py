@@ -74,11 +74,13 @@ def apply(
         own = [entry for entry in entries if _is_same_applier(entry.manager, manager)]
         others = [entry for entry in entries if entry not in own]
         previous = reduce(fieldsets.union, (entry.fields for entry in own), Tree())
-        owned = reduce(fieldsets.union, (entry.fields for entry in others), {"f:metadata": {}} | fields)
+        owned: Tree = reduce(fieldsets.union, (entry.fields for entry in others), {"f:metadata": {}} | fields)
         merged = structure.remove(type_, structure.merge(type_, before, config), previous, owned)
         new = _decode(kind, merged)
         # Decoding drops nulls and empty values, but applying them is a change that can conflict.
         write = Write(kind, live, new, subresource, as_json=(before, merged))
+        changed = write.changes(kind.api_version).changed if others else {}
+        others = [_reconcile(kind, entry, changed) for entry in others]
         if not force:
             _refuse_conflicts(others, write, client_side)
         others = [write.take_from(entry) for entry in others]
@@ -90,6 +92,14 @@ def apply(
     if name in CLI_MANAGERS and not subresource:
         _update_last_applied(new, config)
     return new
+
+
+def _reconcile(kind: Kind, entry: Entry, changed: Tree) -> Entry:
+    """The entry as the current schema would have recorded it."""
+    if entry.manager.version != kind.api_version:
+        return entry
+    fields = structure.reconcile(structure.of_kind(kind), entry.fields, changed)
+    return entry if fields == entry.fields else entry.with_fields(fields)
 
 
 def _refuse_nulls(kind: Kind, merged: JSON, applied: Tree) -> None:

@@ -6,9 +6,10 @@ A pod gets time to stop: it is marked with a deletionTimestamp, and removed when
 Source: apiserver, registry/rest/delete.go.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+from control.api import errors
 from control.api.kind import Kind
 from control.api.meta import ApiObject, copy_of, pod_is_finished, set_condition
 
@@ -41,8 +42,16 @@ def plan_deletion(kind: Kind, obj: ApiObject, grace_s: int | None, propagation: 
     elif grace_s is not None:  # without a grace period in the request, the pod keeps the one it has
         _shorten(marked, _grace(kind, obj, grace_s), now_s)
     if is_done(kind, marked):
-        return Plan(removed=True, marked=marked)
+        return Plan(removed=True, marked=marked if kind.native == "Pod" else None)
     return Plan(removed=False, marked=marked if marked != obj else None)
+
+
+def check_uid(kind: Kind, obj: ApiObject, uid: str | None) -> None:
+    """Raise Conflict if a request has a UID as its precondition, even an empty one, and the object has another."""
+    if uid is not None and uid != obj.metadata.uid:
+        mismatch = f"the UID in the precondition ({uid}) does not match the UID in record ({obj.metadata.uid})"
+        message = f"{mismatch}. The object might have been deleted and then recreated"
+        raise errors.conflict(replace(kind, plural=kind.kind), obj.metadata.name, message)
 
 
 def is_done(kind: Kind, obj: Any) -> bool:

@@ -104,7 +104,8 @@ class Write:
                         None if old is None else _to_version(old, kind, target),
                         _to_version(new, kind, target),
                     )
-        return kind, *(self._as_json or (old, new))
+        before, after = self._as_json or (old, new)
+        return kind, before, after
 
 
 def _to_version(obj: Any, kind: Kind, target: Kind) -> Any:

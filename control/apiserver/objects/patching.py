@@ -1,5 +1,6 @@
 """Apply a patch to an object: convert it to JSON, patch that, and decode the result, which checks it. Pure."""
 
+import re
 from collections.abc import Sequence
 
 from control.api.checks.field_errors import IMMUTABLE, go_quote
@@ -96,9 +97,15 @@ def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -
     )
 
 
+def unknown_field_messages(unknown: Sequence[tuple[str, str]]) -> list[str]:
+    """``unknown field "spec.replicsa"`` for each field. Kubernetes writes the keys of maps like fields."""
+    paths = (re.sub(r"\[([^\[\]\d][^\[\]]*)\]", r".\1", path) for path, _ in unknown)
+    return [f'unknown field "{path}"' for path in paths]
+
+
 def strict_message(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:
     """``strict decoding error: unknown field "spec.replicsa"``."""
-    messages = [f'unknown field "{path}"' for path, _ in unknown]
+    messages = unknown_field_messages(unknown)
     return f"strict decoding error: {', '.join([*messages, *duplicates])}"
 
 

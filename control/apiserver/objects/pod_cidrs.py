@@ -28,11 +28,15 @@ class PodRanges:
 
     def __init__(self, nodes: Cache) -> None:
         self._nodes = nodes
+        self.are_exclusive = True
+        """False where no pods run: test suites give all their nodes the same range."""
         self._changes: Cursor | None = None
         self._taken: list[Range] = []  # Invariant: sorted, and no two overlap
 
     def owner(self, cidr: str, exclude: str) -> str:
         """A node that has pod addresses in ``cidr``, other than the node ``exclude``; "" if there is none."""
+        if not self.are_exclusive:
+            return ""
         self._follow()
         for requested in _range(cidr):
             at = bisect_left(self._taken, (requested.version, requested.last + 1))

@@ -157,6 +157,7 @@ class Registry(Writer):
         def apply_config(old: ApiObject | None) -> ApiObject:
             new = apply.apply(kind, old, config, user.manager, force, subresource, times.now().seconds)
             new.metadata.name = name
+            resolve_namespace(kind, new, namespace)
             if not patching.names_version(config):
                 new.metadata.resourceVersion = "" if old is None else old.metadata.resourceVersion
             return new

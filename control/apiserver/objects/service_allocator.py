@@ -7,8 +7,9 @@ import ipaddress
 import random
 from collections.abc import Callable, Container, Iterator, Sequence
 
+from control.api.checks.field_errors import FieldErrors
 from control.api.errors import Cause, InternalError
-from control.api.validation.service import HEADLESS, NODE_PORTS, needs_health_port
+from control.api.validation.service import HEADLESS, NODE_PORTS, needs_health_port, validate_addresses
 from protos.k8s.core_v1_pb2 import Service, ServiceSpec
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -24,9 +25,9 @@ MANAGER, ALLOCATOR_NAME = "ipaddress.kubernetes.io/managed-by", "ipallocator.k8s
 class NotAvailable(Exception):
     """An address or port is not available; ``cause`` names the field."""
 
-    def __init__(self, cause: Cause) -> None:
+    def __init__(self, cause: Cause, *others: Cause) -> None:
         super().__init__(cause.message)
-        self.cause = cause
+        self.cause, self.causes = cause, [cause, *others]
 
 
 Claim = str | tuple[str, int]
@@ -96,8 +97,7 @@ class Allocator:
             for name in ("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"):
                 spec.ClearField(name)
             return
-        if not spec.clusterIP and spec.clusterIPs:
-            spec.clusterIP = spec.clusterIPs[0]
+        _check_requested_addresses(spec, before)
         is_free_form = spec.clusterIP == HEADLESS and not spec.selector  # its endpoints are the user's, of any family
         default_policy = "RequireDualStack" if is_free_form else "SingleStack"
         is_inherited = is_free_form or before.ipFamilyPolicy != "RequireDualStack"
@@ -111,7 +111,7 @@ class Allocator:
             spec.ipFamilies.append("IPv6" if spec.ipFamilies[0] == "IPv4" else "IPv4")
         if not spec.clusterIP:
             spec.clusterIP = self._free_ip(taken, FAMILIES.get(spec.ipFamilies[0], self.network.version))
-        elif spec.clusterIP != HEADLESS and spec.clusterIP not in taken.own:
+        elif spec.clusterIP != HEADLESS and not before.clusterIP:  # validation refuses a change
             self._check_ip(spec.clusterIP, taken)
         if not spec.clusterIPs:
             spec.clusterIPs.append(spec.clusterIP)
@@ -164,7 +164,10 @@ class Allocator:
             if port.nodePort and claim not in taken.own:
                 self._check_node_port(f"spec.ports[{index}].nodePort", claim, taken)
             elif not port.nodePort and needs_ports:
-                port.nodePort = self._free_node_port(port.protocol, taken)
+                # A port that is served over TCP and UDP gets one number for both.
+                shared = next((other.nodePort for other in service.spec.ports if other.port == port.port), 0)
+                is_free = shared and (port.protocol, shared) not in taken
+                port.nodePort = shared if is_free else self._free_node_port(port.protocol, taken)
             if port.nodePort:
                 taken.given.add((port.protocol, port.nodePort))
 
@@ -172,7 +175,7 @@ class Allocator:
         if claim[1] not in NODE_PORT_RANGE:
             first, last = NODE_PORT_RANGE[0], NODE_PORT_RANGE[-1]
             raise _not_available(
-                path, claim[1], f"provided port is not in the valid range. The range is {first}-{last}"
+                path, claim[1], f"provided port is not in the valid range. The range of valid ports is {first}-{last}"
             )
         if claim in taken:
             raise _not_available(path, claim[1], "provided port is already allocated")
@@ -194,6 +197,18 @@ class Allocator:
             if claim not in taken and claim not in taken.own:
                 return claim[1]
         raise InternalError("all node ports are taken: delete services of type NodePort or LoadBalancer")
+
+
+def _check_requested_addresses(spec: ServiceSpec, before: ServiceSpec) -> None:
+    """Derive ``clusterIPs`` if the client has set only ``clusterIP``, and validate both. Raises NotAvailable."""
+    if spec.clusterIP and (
+        not spec.clusterIPs or (spec.clusterIP != before.clusterIP and spec.clusterIPs == before.clusterIPs)
+    ):
+        spec.clusterIPs[:] = [spec.clusterIP]
+    errors = FieldErrors()
+    validate_addresses(spec, errors)
+    if errors.causes and any(getattr(spec, name) != getattr(before, name) for name in FAMILY_FIELDS):
+        raise NotAvailable(*errors.causes)
 
 
 def _size(network: Network) -> int:
@@ -219,15 +234,15 @@ def _inherit(new: Service, old: Service) -> None:
     """Keep the addresses that an update leaves empty; drop inherited node ports if the new type has none."""
     if not new.spec.clusterIP and old.spec.type != "ExternalName" and new.spec.type != "ExternalName":
         new.spec.clusterIP = old.spec.clusterIP
-        new.spec.clusterIPs[:] = old.spec.clusterIPs
-    held = {(port.protocol, port.port): port.nodePort for port in old.spec.ports}
+        new.spec.clusterIPs[:] = [*(new.spec.clusterIPs or old.spec.clusterIPs)]
+    by_name = {port.name: port.nodePort for port in old.spec.ports}
+    requested = {port.nodePort for port in new.spec.ports}
     for port in new.spec.ports:
-        inherited = held.get((port.protocol, port.port), 0)
         if new.spec.type not in NODE_PORTS:
-            if port.nodePort == inherited and old.spec.type in NODE_PORTS:
+            if port.nodePort in by_name.values() and old.spec.type in NODE_PORTS:
                 port.ClearField("nodePort")
-        elif not port.nodePort and inherited:
-            port.nodePort = inherited
+        elif not port.nodePort and by_name.get(port.name, 0) not in requested:
+            port.nodePort = by_name[port.name]
     health_port = old.spec.healthCheckNodePort
     if needs_health_port(new):
         new.spec.healthCheckNodePort = new.spec.healthCheckNodePort or health_port

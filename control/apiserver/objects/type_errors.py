@@ -20,7 +20,7 @@ from control.api.serialization.scalars import JSON
 STEP = re.compile(r"\[((?:[^\]]|\](?![.\[]|$))*)\]|([^.\[]+)")
 """A member, or an item of a list or map, in a path such as ``spec.ports[0].name``."""
 TYPES = {"double": "float64", "bytes": "[]uint8"}
-TIME = "2006-01-02T15:04:05Z07:00"
+TIME, MICRO_TIME = "2006-01-02T15:04:05Z07:00", "2006-01-02T15:04:05.000000Z07:00"
 SYNTAX = {
     "Expecting value": "looking for beginning of value",
     "Expecting property name enclosed in double quotes": "looking for beginning of object key string",
@@ -90,6 +90,8 @@ def type_error_message(data: JSON, message: type[Any], path: str) -> str:
     location, value = Location(inner.name, (), _go_type(inner)), data
     for item, member in STEP.findall(path):
         if member:
+            if fields_of(inner).special == "either":  # only the variant that is a schema has members
+                inner = inner.fields_by_name["schema"].message_type
             message_fields = fields_of(inner)
             if member not in message_fields.members:
                 break
@@ -141,13 +143,24 @@ def _value_message(location: Location, value: JSON) -> str:
     if location.special == "quantity":
         return quantity.kubernetes_error(str(value))
     if location.special in ("time", "microtime") and isinstance(value, str):
-        return f'parsing time "{value}" as "{TIME}": cannot parse "{value}" as "2006"'
+        return _time_message(value, MICRO_TIME if location.special == "microtime" else TIME)
     if location.type == "[]uint8" and isinstance(value, str):
         illegal = re.search("[^A-Za-z0-9+/=\r\n]", value)
         return f"illegal base64 data at input byte {illegal.start() if illegal else len(value) // 4 * 4}"
     go_type = DECODED_AS.get(location.special, location.type)
     into = f"struct field {location.struct}.{'.'.join(location.members)}" if location.members else "value"
     return f"json: cannot unmarshal {kind_of(value)} into Go {into} of type {go_type}"
+
+
+def _time_message(text: str, layout: str) -> str:
+    """Go's message names the first element of the layout that the text does not match."""
+    rest = text
+    for element in re.findall(r"Z07:00|\.0+|\d+|.", layout):
+        match = re.match(r"Z|[+-]\d\d:\d\d" if element[0] == "Z" else re.sub(r"\d", r"\\d", re.escape(element)), rest)
+        if match is None:
+            return f'parsing time "{text}" as "{layout}": cannot parse "{rest}" as "{element}"'
+        rest = rest[match.end() :]
+    return f'parsing time "{text}": ' + (f'extra text: "{rest}"' if rest else "value out of range")
 
 
 def kind_of(value: JSON) -> str:

@@ -397,7 +397,8 @@ class Writer(Reader):
         set_author(user, "deletion")
 
         async def write_deletion(old: Stored) -> tuple[Any, bool]:
-            _check_preconditions(kind, old.obj, options.uid, options.resource_version)
+            deletion.check_uid(kind, old.obj, options.uid or options.as_sent.get("preconditions", {}).get("uid"))
+            _check_preconditions(kind, old.obj, "", options.resource_version)
             admitted = self._decisions.admission_basis(kind)
             request = Request(
                 "delete", kind, namespace, name, user, None, old.obj, "", options.dry_run, options.version

@@ -11,7 +11,7 @@ from control.api.kind import Kind, MessageLike, MessageT
 from control.api.kinds import UnknownKind, by_kind
 from control.api.serialization.decode import TYPE
 from control.api.serialization.scalars import JSON
-from control.apiserver.objects.patching import strict_error
+from control.apiserver.objects.patching import strict_error, unknown_field_messages
 from control.apiserver.objects.type_errors import check_json, check_message, syntax_error_message, type_error_message
 from control.apiserver.rest.negotiation import PROTOBUF
 
@@ -122,7 +122,7 @@ def decode_patch(data: bytes, content_type: str, is_strict: bool) -> tuple[str, 
 
 def warnings_of(unknown: Sequence[tuple[str, str]]) -> list[str]:
     """The warnings about unknown fields."""
-    return [f'unknown field "{path}"' for path, _ in unknown]
+    return unknown_field_messages(unknown)
 
 
 def _syntax_error(kind: Kind, data: bytes) -> errors.BadRequest:

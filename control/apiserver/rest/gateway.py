@@ -67,13 +67,13 @@ log = logging.getLogger(__name__)
 
 READS = ("GET", "HEAD", "OPTIONS")
 RETURNED_WHEN_GONE = {
-    "pods",
-    "persistentvolumeclaims",
-    "persistentvolumes",
-    "serviceaccounts",
-    "services",
-    "resourcequotas",
-    "podtemplates",
+    *("Pod", "PodTemplate", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota", "Service", "ServiceAccount"),
+    *("CSIDriver", "CSINode", "StorageClass", "VolumeAttachment", "VolumeAttributesClass"),
+    *("DeviceClass", "ResourceClaim", "ResourceClaimTemplate", "ResourceSlice"),
+}
+CREATED_BY_PUT = {
+    *("Endpoints", "Event", "Lease", "LimitRange", "RuntimeClass", "Service"),
+    *("ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"),
 }
 NOT_SERVED = {("deletecollection", "Namespace")}
 WRITE_OPTIONS = ("fieldManager", "fieldValidation")
@@ -348,7 +348,14 @@ class Gateway:
         check_name(target, body.obj)
         dry_run = is_dry_run(request.query, "UpdateOptions")
         needs_version, args = requires_version(target.kind), (target.subresource, user, dry_run, target.namespace)
-        obj = await self._registry.update(body.obj, *args, needs_version=needs_version)
+        try:
+            obj = await self._registry.update(body.obj, *args, needs_version=needs_version)
+        except errors.NotFound:
+            if target.kind.native not in CREATED_BY_PUT or target.subresource or body.obj.metadata.uid:
+                raise
+            authorize(user, Attributes.of("create", target.kind, target.namespace, target.name), self._registry.feed)
+            obj = await self._registry.create(body.obj, target.namespace, user, dry_run, is_checked=True)
+            return await _object_response(request, target.kind, obj, 201)
         return await _object_response(request, target.kind, obj, 200)
 
     async def _patch(self, request: web.Request, target: Target, user: User) -> web.Response:
@@ -371,7 +378,7 @@ class Gateway:
     async def _delete(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = await read_delete_options(request, target.kind)
         obj, gone = await self._registry.delete(target.kind, target.namespace, target.name, options, user)
-        if gone and target.kind.plural not in RETURNED_WHEN_GONE:
+        if gone and target.kind.native not in RETURNED_WHEN_GONE:
             return responses.success_response(target.kind, target.name, obj.metadata.uid)
         is_accepted = not gone and options.as_sent.get("orphanDependents") is False
         return await _object_response(request, target.kind, obj, 202 if is_accepted else 200)

@@ -4,7 +4,7 @@ import math
 import operator
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import Any
 
@@ -28,6 +28,8 @@ class Quantity:
     """The value of a string such as ``1.5Gi``."""
 
     value: Fraction
+    has_fraction: bool = field(default=False, compare=False)
+    """Whether it is written with decimal places, like ``1.0`` or ``1000m``. Then it never counts as an integer."""
 
 
 @value_class("kubernetes.Semver")
@@ -64,14 +66,14 @@ for name in ("Quantity", "Semver"):
 def quantity_of(text: str) -> Quantity:
     """Parse a quantity."""
     try:
-        return Quantity(quantity.parse_uncapped(_check_length(text)))
+        return Quantity(quantity.parse_uncapped(_check_length(text)), quantity.has_decimal_places(text))
     except quantity.QuantityError:
         raise ValueError(quantity.kubernetes_error(text)) from None
 
 
 @defines("kubernetes.Quantity:asInteger() int")
 def _as_integer(amount: Quantity) -> int:
-    if amount.value.denominator != 1 or not INT_MIN <= amount.value <= INT_MAX:
+    if amount.has_fraction or amount.value.denominator != 1 or not INT_MIN <= amount.value <= INT_MAX:
         raise ValueError("cannot convert value to integer")
     return int(amount.value)
 

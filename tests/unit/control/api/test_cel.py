@@ -132,7 +132,14 @@ CHECK_ERRORS = {
 }
 
 
-@pytest.mark.parametrize("text", TRUE + ONLY_DOCUMENTED)
+@pytest.mark.parametrize("text", [*ONLY_DOCUMENTED, "cel.bind(a, 1, a == 1)", "jsonpatch.escapeKey('/') == '~1'"])
+def test_what_kubernetes_lacks_here_is_refused_but_still_runs_if_stored(text: str) -> None:
+    with pytest.raises(ExpressionError, match="undeclared reference"):
+        check(text, {})
+    assert evaluate(text, {}) is True
+
+
+@pytest.mark.parametrize("text", TRUE)
 def test_a_true_expression_has_the_type_bool_and_is_true(text: str) -> None:
     assert check(text, {}).type == BOOL
     assert evaluate(text, {}) is True

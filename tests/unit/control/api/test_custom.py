@@ -108,7 +108,7 @@ def test_valid_objects_pass(spec: Any) -> None:
         ({"replicas": True}, "replicas", 'Invalid value: "boolean": {at} must be of type integer: "boolean"'),
         ({"replicas": 11}, "replicas", "Invalid value: 11: {at} should be less than or equal to 10"),
         ({"replicas": 0}, "replicas", "Invalid value: 0: {at} should be greater than or equal to 1"),
-        ({"ratio": 0}, "ratio", "Invalid value: 0: {at} should be greater than 0"),
+        ({"ratio": -0.5}, "ratio", "Invalid value: -0.5: {at} should be greater than 0"),
         ({"ratio": 0.7}, "ratio", "Invalid value: 0.7: {at} should be a multiple of 0.5"),
         ({"cronSpec": "x"}, "cronSpec", r"""Invalid value: "x": {at} should match '^(\d+|\*)$'"""),
         ({"cronSpec": ""}, "cronSpec", 'Invalid value: "": {at} should be at least 1 chars long'),

@@ -545,7 +545,7 @@ async def test_a_dry_run_does_not_affect_later_reads(http: aiohttp.ClientSession
         ("POST", f"fieldManager={'x' * 129}", {}, 422, "fieldManager: Too long: may not be more than 128 bytes"),
         ("DELETE", "", {"dryRun": ["x"]}, 422, 'DeleteOptions.meta.k8s.io "" is invalid: dryRun: Unsupported value'),
         ("DELETE", "propagationPolicy=x", None, 422, "propagationPolicy: Unsupported value"),
-        ("DELETE", "", {"preconditions": {"uid": "x"}}, 409, "Precondition failed: UID in precondition: x"),
+        ("DELETE", "", {"preconditions": {"uid": "x"}}, 409, "the UID in the precondition (x) does not match"),
     ],
 )
 async def test_invalid_options_are_rejected_with_the_kubernetes_message(

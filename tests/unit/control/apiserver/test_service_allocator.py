@@ -38,7 +38,7 @@ def test_a_requested_address_is_allocated_or_rejected_with_a_reason() -> None:
         (service(ip="10.0.0.7"), "spec.clusterIP", "already allocated"),
         (service(ip="10.1.0.7"), "spec.clusterIP", "not in the service range 10.0.0.0/24"),
         (service("NodePort", node_port=30007), "spec.ports[0].nodePort", "already allocated"),
-        (service("NodePort", node_port=80), "spec.ports[0].nodePort", "range is 30000-32767"),
+        (service("NodePort", node_port=80), "spec.ports[0].nodePort", "ports is 30000-32767"),
     ):
         with pytest.raises(NotAvailable, match=message) as caught:
             allocator.allocate(obj, taken)
@@ -110,7 +110,11 @@ def test_a_new_service_gets_no_addresses_that_its_type_or_the_cluster_cannot_hav
         ({"ipFamilies": ["IPv6"]}, "ipFamilies[0]", '"IPv6": not configured on this cluster'),
         ({"ipFamilies": ["IPv6"], "clusterIP": "None"}, "ipFamilies[0]", "not configured on this cluster"),
         ({"ipFamilies": ["IPv4", "IPv6"]}, "ipFamilyPolicy", "when multiple IP families are specified"),
-        ({"ipFamilyPolicy": "PreferDualStack", "clusterIPs": ["10.96.0.9", "fd00::1"]}, "clusterIPs[1]", "dual-stack"),
+        (
+            {"ipFamilyPolicy": "PreferDualStack", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9", "fd00::1"]},
+            "clusterIPs[1]",
+            "dual-stack",
+        ),
     ],
 )
 def test_a_family_without_a_range_is_rejected(spec: dict[str, Any], field: str, text: str) -> None:

@@ -66,7 +66,9 @@ async def test_a_workload_is_reported_once(cluster: Cluster) -> None:
     await client.create(manifest("deployments", "dry", LABELED), dry_run=True)
     deployment = await client.create(manifest("deployments", "web", LABELED))
     assert [text.partition(": not supported by knarr: ")[0] for text in warnings] == [f"spec.template.{PATH}"] * 2
-    await client.patch(apps.Deployment, "web", {"metadata": {"annotations": {"revision": "1"}}}, "default")
+    await client.patch(
+        apps.Deployment, "web", {"metadata": {"annotations": {"deployment.kubernetes.io/revision": "1"}}}, "default"
+    )
     await client.patch(apps.Deployment, "web", {"status": {"replicas": 1}}, "default", subresource="status")
     assert len(warnings) == 2
     await client.patch(apps.Deployment, "web", {"spec": {"replicas": 2}}, "default")

@@ -108,7 +108,7 @@ change:
 refused:
   spec:
     spec: {allNodes: true}
-  spec.devices[1].name:
+  spec.devices[1]:
     spec:
       devices:
       - {name: a}

@@ -1,0 +1,126 @@
+"""Changes that Kubernetes makes to a field in whichever kind it occurs. Pure; objects change in place.
+
+It rounds the amounts of resources up to thousandths, and drops the fields of disabled feature gates. An update is
+exempt from a change that the stored object lacks too: it would alter immutable fields, or start a rollout.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache, partial
+from typing import Any
+
+from control.api.formats import quantity
+from control.api.meta import ApiObject
+
+FEATURE_GATES = {
+    "ClusterTrustBundleProjection": "VolumeProjection.clusterTrustBundle",
+    "ContainerStopSignals": "Lifecycle.stopSignal",
+    "CoordinatedLeaderElection": "LeaseSpec.strategy LeaseSpec.preferredHolder",
+    "DRAListTypeAttributes": " ".join(f"DeviceAttribute.{name}" for name in ("ints", "bools", "strings", "versions")),
+    "DRANodeAllocatableResources": (
+        "Device.nodeAllocatableResourceMappings PodStatus.nodeAllocatableResourceClaimStatuses"
+    ),
+    "DynamicKubeletConfig": "NodeSpec.configSource NodeStatus.config",
+    "GenericWorkload": "PodSpec.schedulingGroup",
+    "ImageVolumeWithDigest": "VolumeMountStatus.volumeStatus",
+    "MaxUnavailableStatefulSet": "RollingUpdateStatefulSetStrategy.maxUnavailable",
+    "PodCertificateRequest": "VolumeProjection.podCertificate",
+    "VolumeLimitScaling": "CSIDriverSpec.preventPodSchedulingIfMissing",
+    "CrossNamespaceVolumeDataSource": "",
+}
+"""The gates that are disabled by default in Kubernetes, and their fields. The last one depends on the value."""
+DATA_SOURCES = (("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot"))
+"""The groups and kinds that a claim's ``dataSource`` can name without a ``dataSourceRef``."""
+
+Change = tuple[str, Callable[[], None]]
+"""The name of a change, and the function that makes it."""
+Finder = Callable[[Any, str], Iterator[Change]]
+"""Yields the changes to a field that is set in a message."""
+
+
+def normalize(new: ApiObject, old: ApiObject | None, disabled_gates: frozenset[str]) -> None:
+    """Make all changes to ``new``, except those that ``old`` is exempt from."""
+    changes = [*_search(new, disabled_gates)]
+    exempt = dict(_search(old, disabled_gates)) if changes and old is not None else {}
+    for name, change in changes:
+        if name not in exempt:
+            change()
+
+
+def _search(message: Any, gates: frozenset[str]) -> Iterator[Change]:
+    for name, finder, descends, has_presence in _plan(message.DESCRIPTOR, gates):
+        if not (message.HasField(name) if has_presence else getattr(message, name)):
+            continue
+        if finder is not None:
+            yield from finder(message, name)
+        if descends:
+            value = getattr(message, name)
+            items = [value] if has_presence else value.values() if isinstance(value, Mapping) else value
+            for item in items:
+                yield from _search(item, gates)
+
+
+@cache
+def _plan(descriptor: Any, gates: frozenset[str]) -> list[tuple[str, Finder | None, bool, bool]]:
+    """The fields of a message in or below which something can change. The search visits no others."""
+    steps = [
+        (field.name, _finder(field, gates), _can_change_below(field, gates), field.has_presence)
+        for field in descriptor.fields
+    ]
+    return [step for step in steps if step[1] or step[2]]
+
+
+def _can_change_below(field: Any, gates: frozenset[str]) -> bool:
+    inner = field.message_type
+    return inner is not None and inner.name != "JSONSchemaProps" and bool(_plan(inner, gates))  # that type is recursive
+
+
+@cache
+def _gated_fields(gates: frozenset[str]) -> frozenset[str]:
+    return frozenset(name for gate in gates for name in FEATURE_GATES[gate].split())
+
+
+def _finder(field: Any, gates: frozenset[str]) -> Finder | None:
+    name, inner = f"{field.containing_type.name}.{field.name}", field.message_type
+    if name in _gated_fields(gates) or name == "Endpoint.deprecatedTopology":
+        return _drop
+    if name == "EnvVarSource.fileKeyRef":
+        return _default_optional
+    if name == "PersistentVolumeClaim.spec" and "CrossNamespaceVolumeDataSource" in gates:
+        return _drop_data_sources
+    if inner is not None and inner.GetOptions().map_entry and ".core." in field.full_name:
+        values = inner.fields_by_name["value"].message_type
+        return _round_up if values is not None and values.name == "Quantity" else None
+    return None
+
+
+def _drop(message: Any, name: str) -> Iterator[Change]:
+    yield name, partial(message.ClearField, name)
+
+
+def _default_optional(source: Any, name: str) -> Iterator[Change]:
+    if not source.fileKeyRef.HasField("optional"):
+        yield name, partial(setattr, source.fileKeyRef, "optional", False)
+
+
+def _drop_data_sources(claim: Any, name: str) -> Iterator[Change]:
+    spec = claim.spec
+    if not claim.metadata.namespace:  # a template of a StatefulSet
+        return
+    if spec.dataSourceRef.namespace:
+        yield from _drop(spec, "dataSourceRef")
+    is_alone = spec.HasField("dataSource") and (spec.dataSourceRef.namespace or not spec.HasField("dataSourceRef"))
+    if is_alone and (spec.dataSource.apiGroup, spec.dataSource.kind) not in DATA_SOURCES:
+        yield from _drop(spec, "dataSource")
+
+
+def _round_up(message: Any, name: str) -> Iterator[Change]:
+    amounts = getattr(message, name)
+    for resource in amounts:
+        amount = amounts[resource]
+        if amount.string.endswith(("u", "n")):
+            with suppress(quantity.QuantityError):  # validation reports it
+                yield (
+                    "rounding",
+                    partial(setattr, amount, "string", quantity.format_milli(quantity.milli(amount.string))),
+                )

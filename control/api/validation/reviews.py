@@ -1,0 +1,26 @@
+"""Validation of access reviews."""
+
+from control.api.checks.field_errors import NULL, FieldErrors
+from protos.k8s import authorization_v1_pb2 as pb
+
+
+def validate_access_review(
+    review: pb.SubjectAccessReview | pb.SelfSubjectAccessReview | pb.LocalSubjectAccessReview, errors: FieldErrors
+) -> None:
+    """A review has no name, and asks about one resource or path, for a user or group."""
+    spec, is_local = review.spec, isinstance(review, pb.LocalSubjectAccessReview)
+    has_resource, has_path = spec.HasField("resourceAttributes"), spec.HasField("nonResourceAttributes")
+    if has_resource and has_path:
+        errors.invalid("spec.nonResourceAttributes", None, "cannot be specified in combination with resourceAttributes")
+    if not has_resource and not has_path:
+        errors.invalid(
+            "spec.resourceAttributes",
+            NULL,
+            "exactly one of nonResourceAttributes or resourceAttributes must be specified",
+        )
+    if isinstance(spec, pb.SubjectAccessReviewSpec) and not spec.user and not spec.groups:
+        errors.invalid("spec.user", "", "at least one of user or group must be specified")
+    if review.metadata.name:
+        errors.invalid("metadata", None, "must be empty except for namespace" if is_local else "must be empty")
+    if is_local and has_path:
+        errors.invalid("spec.nonResourceAttributes", None, "disallowed on this kind of request")
