@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from control.api import errors
 from control.api.cluster.events import new_event, reference_to
 from control.api.formats import times
-from control.api.support import leniencies
 from control.client.client import Client
+from knarr import leniencies
 from knarr.redaction import redact
 from protos.k8s import core_v1_pb2 as core
 

@@ -7,11 +7,11 @@ from control.api.formats.selectors import from_labels, from_message
 from control.api.meta import ApiObject
 from control.api.storage import claims
 from control.api.support import portability
-from control.api.support.leniencies import Leniency
 from control.client.informer import latest
 from control.controllers.controller import Controller, Environment
 from control.controllers.workloads.ownership import is_active
 from control.scheduler.affinity import required_fits
+from knarr.leniencies import Leniency
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import networking_v1_pb2 as networking
 

@@ -10,7 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from control.api.pods.staticpods import is_mirror
-from control.api.support.leniencies import Leniency
 from control.client import Client, Informer
 from control.kubelet.config.settings import DEFAULTS, Settings
 from control.kubelet.cri.pleg import Listener
@@ -24,6 +23,7 @@ from control.kubelet.staticpods import StaticPods
 from control.kubelet.storage.provisioner import Provisioner
 from control.kubelet.worker import PodWorker
 from knarr import clock
+from knarr.leniencies import Leniency
 from knarr.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 

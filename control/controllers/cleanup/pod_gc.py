@@ -31,6 +31,7 @@ class Garbage:
 
     pod: core.Pod
     reason: str
+    is_disruption: bool = False
 
 
 def plan_garbage(
@@ -50,7 +51,7 @@ def plan_garbage(
         node = pod.spec.nodeName
         if node and node not in nodes:
             if node in missing:
-                garbage.append(Garbage(pod, f"node {node} is gone"))
+                garbage.append(Garbage(pod, f"node {node} is gone", is_disruption=True))
         elif not node and meta.is_deleting(pod):
             garbage.append(Garbage(pod, "deleted before it was scheduled"))
         elif node in off and meta.is_deleting(pod):
@@ -138,5 +139,7 @@ class PodGCController(Controller):
             failed: core.Pod = meta.copy_of(garbage.pod)
             failed.status.phase = "Failed"
             failed.metadata.ClearField("resourceVersion")
-            meta.set_condition(failed.status.conditions, "DisruptionTarget", "True", "DeletionByPodGC", garbage.reason)
+            if garbage.is_disruption:
+                message = "PodGC: node no longer exists"
+                meta.set_pod_condition(failed, "DisruptionTarget", "True", "DeletionByPodGC", message)
             await self.client.update_status(failed)

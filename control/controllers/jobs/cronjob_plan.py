@@ -112,7 +112,7 @@ def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None
 
 def _due(owner: batch.CronJob, schedule: cron.Schedule, now: float) -> tuple[int | None, list[Event]]:
     """The latest scheduled time that has not run and is not too late, and the events to record about missed ones."""
-    since: float = max(owner.status.lastScheduleTime.seconds, owner.metadata.creationTimestamp.seconds)
+    since: float = owner.status.lastScheduleTime.seconds or owner.metadata.creationTimestamp.seconds
     due = schedule.last_between(since, now)
     if owner.spec.HasField("startingDeadlineSeconds"):
         since = max(since, now - owner.spec.startingDeadlineSeconds)

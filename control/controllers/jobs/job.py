@@ -35,6 +35,8 @@ class JobController(PodOwner):
             await self.claim(job, actions.claim)
             await asyncio.gather(*(remove_tracking_finalizer(self.client, pod) for pod in actions.free))
             await self.change(job, actions.create, actions.delete)
+            for leniency, subject in actions.leniencies:
+                self.recorder.not_portable(job, leniency, subject)
         finally:
             if actions.status is not None and actions.status != job.status:
                 await self._report(job, actions.status)

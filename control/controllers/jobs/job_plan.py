@@ -36,6 +36,7 @@ from control.controllers.jobs.tracking import (
 )
 from control.controllers.workloads.ownership import Claim, claim, pod_from
 from control.controllers.workloads.replicaset_plan import BURST, deletion_rank
+from knarr.leniencies import Leniency
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
 
@@ -69,6 +70,7 @@ class Actions:
     delete: Sequence[core.Pod] = ()
     status: batch.JobStatus | None = None
     requeue_after_s: float | None = None
+    leniencies: Sequence[tuple[Leniency, str]] = ()
 
 
 def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: float) -> Actions:
@@ -95,7 +97,9 @@ def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: floa
     free = [pod for pod in releasable_pods(job, tally) if pod.metadata.uid not in held]
     create, wait_s = _pods_to_create(job, tally, predecessors, now) if settled and not delete else ((), None)
     waits = [wait for wait in (wait_s, _deadline_left(job, now)) if wait is not None]
-    return Actions(claimed, [*free, *filter(is_tracked, delete)], create, delete, status, min(waits, default=None))
+    leniencies = list(_skipped_backoffs(job, free, create, predecessors, now)) if _desired_active(job, tally) else []
+    free += filter(is_tracked, delete)
+    return Actions(claimed, free, create, delete, status, min(waits, default=None), leniencies)
 
 
 def is_managed(job: batch.Job) -> bool:
@@ -219,6 +223,21 @@ def _pods_to_create(
     return create, min(filter(None, waits.values()), default=None)
 
 
+def _skipped_backoffs(
+    job: batch.Job, free: Sequence[core.Pod], create: Sequence[core.Pod], predecessors: dict[int, core.Pod], now: float
+) -> Iterable[tuple[Leniency, str]]:
+    """The pods and indexes for whose back-off Kubernetes would wait."""
+    if job.spec.HasField("backoffLimitPerIndex"):
+        highest = max(indexes_of(create), default=0)
+        for index, pod in predecessors.items():
+            if index < highest and backoff_left_of_index(pod, now):
+                yield Leniency.JOB_INDEX, f"index {index}"
+        return
+    for pod in free:
+        if meta.is_deleting(pod) and pod.status.phase != "Succeeded" and has_valid_index(job, pod):
+            yield Leniency.DELETED_JOB_POD, f"pod {pod.metadata.name}"
+
+
 def _predecessors(job: batch.Job, tally: Tally) -> dict[int, core.Pod]:
     """The last failed pod of each index that waits for a new pod, if the job has a back-off limit per index.
 
@@ -249,7 +268,7 @@ def new_pod(job: batch.Job, index: int | None = None, predecessor: core.Pod | No
     for container in (*pod.spec.initContainers, *pod.spec.containers):
         if all(variable.name != INDEX_VARIABLE for variable in container.env):
             source = container.env.add(name=INDEX_VARIABLE).valueFrom
-            source.fieldRef.fieldPath = f"metadata.annotations['{INDEX}']"
+            source.fieldRef.fieldPath = f"metadata.labels['{INDEX}']"
     return pod
 
 

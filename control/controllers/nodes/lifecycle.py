@@ -115,14 +115,14 @@ def evictions(
 ) -> Evictions:
     """Plan the evictions from a node with ``taints``.
 
-    A pod that tolerates a NoExecute taint for a time stays that long from timeAdded. A pod that does not tolerate it is
-    evicted immediately, or after ``timeout_s`` for the taints of a silent or unready node.
+    A pod that tolerates a NoExecute taint for a time stays that long from timeAdded, or from its arrival on the node.
+    Any other is evicted immediately, or after ``timeout_s`` for the taints of a silent or unready node.
     """
     active = [taint for taint in taints if taint.effect == "NoExecute"]
     due: list[core.Pod] = []
     waits: list[float] = []
     for pod in pods:
-        if meta.is_deleting(pod) or meta.pod_is_finished(pod) or not active:
+        if meta.is_deleting(pod) or not active:
             continue
         deadlines = [d for taint in active if (d := _deadline(pod, taint, now, timeout_s)) is not None]
         if deadlines and min(deadlines) <= now:
@@ -139,7 +139,13 @@ def _deadline(pod: core.Pod, taint: core.Taint, now: float, timeout_s: float) ->
     if not matching:
         return since + timeout_s if taint.key in MANAGED_TAINTS else since
     limits = [toleration.tolerationSeconds for toleration in matching if toleration.HasField("tolerationSeconds")]
-    return since + max(min(limits), 0) if limits else None
+    scheduled = meta.find_condition(pod.status.conditions, "PodScheduled")
+    arrival = scheduled.lastTransitionTime if scheduled is not None else pod.metadata.creationTimestamp
+    return max(since, float(arrival.seconds)) + max(min(limits), 0) if limits else None
+
+
+def _eviction_fields(pod: core.Pod) -> tuple[str, Sequence[core.Toleration]]:
+    return pod.spec.nodeName, pod.spec.tolerations
 
 
 class NodeController(Controller):
@@ -171,8 +177,8 @@ class NodeController(Controller):
             self.queue.add(new.metadata.name)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
-        """Queue the node of a new pod if the node has a NoExecute taint."""
-        if new is not None and new.spec.nodeName and old is None:
+        """Queue the pod's node if it has a NoExecute taint: the pod may be new there, or have other tolerations."""
+        if new is not None and new.spec.nodeName and (old is None or _eviction_fields(old) != _eviction_fields(new)):
             node = self.nodes.get(new.spec.nodeName)
             if node is not None and any(taint.effect == "NoExecute" for taint in node.spec.taints):
                 self.queue.add(new.spec.nodeName)
@@ -242,6 +248,11 @@ class NodeController(Controller):
     async def _evict(self, pod: core.Pod, node: str) -> None:
         self.recorder.normal(pod, "TaintManagerEviction", f"Marking for deletion Pod {meta.key(pod)}")
         log.info("evicting pod", extra={"pod": meta.key(pod), "node": node})
+        marked: core.Pod = meta.copy_of(pod)
+        message = "Taint manager: deleting due to NoExecute taint"
+        meta.set_pod_condition(marked, "DisruptionTarget", "True", "DeletionByTaintManager", message)
+        with suppress(errors.NotFound):
+            await self.client.update_status(marked)  # after a conflict, the node is synced again
         try:
             await self.client.delete(
                 core.Pod, pod.metadata.name, namespace=pod.metadata.namespace, uid=pod.metadata.uid

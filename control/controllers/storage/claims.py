@@ -164,6 +164,8 @@ class ClaimController(Controller):
         storage_class = self.classes.get(claim.spec.storageClassName)
         if actions.volume is not None:
             await self._reserve(actions.volume, claim)
+            if not claim.spec.volumeName:
+                changed.metadata.annotations["pv.kubernetes.io/bound-by-controller"] = "yes"
             changed.spec.volumeName = actions.volume.metadata.name
             changed.metadata.annotations[claims.BOUND] = "yes"
             if changed != claim:

@@ -162,6 +162,8 @@ def pod_for(owner: apps.DaemonSet, mark: str, node: str) -> core.Pod:
     """The pod for ``node``. The scheduler binds it there, and checks that it fits."""
     pod = pod_from(owner, owner.spec.template)
     pod.metadata.labels[HASH_LABEL] = mark
+    if generation := owner.metadata.annotations.get("deprecated.daemonset.template.generation"):
+        pod.metadata.labels["pod-template-generation"] = generation
     _add_tolerations(pod.spec)
     required = pod.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
     del required.nodeSelectorTerms[:]

@@ -7,7 +7,14 @@ from control.api.formats.selectors import from_message
 from control.client import errors
 from control.controllers.controller import Controller, Environment
 from control.controllers.indexers import SelectorIndex, list_controlled, list_selected
-from control.controllers.workloads.deployment_plan import DESIRED, REVISION, Actions, bounds, newest, orphans, reconcile
+from control.controllers.workloads.deployment_plan import (
+    REVISION,
+    Actions,
+    newest,
+    orphans,
+    reconcile,
+    size_annotations,
+)
 from protos.k8s import apps_v1_pb2 as apps
 
 log = logging.getLogger(__name__)
@@ -42,12 +49,18 @@ class DeploymentController(Controller):
         deployment = self.deployments.get(key)
         if deployment is None:
             return
-        candidates = list_selected(self.sets, deployment.metadata.namespace, from_message(deployment.spec.selector))
+        selector = from_message(deployment.spec.selector)
+        candidates = list_selected(self.sets, deployment.metadata.namespace, selector)
         if adopted := orphans(deployment, candidates):
             for rs in adopted:
                 await self.write_owners(rs, [*rs.metadata.ownerReferences, meta.owner_reference(deployment)])
             return  # the updates queue this deployment again
         owned = list_controlled(self.sets, deployment)
+        for rs in owned:
+            if not selector.matches(rs.metadata.labels) and not meta.is_deleting(deployment):
+                others = [owner for owner in rs.metadata.ownerReferences if owner.uid != deployment.metadata.uid]
+                await self.write_owners(rs, others)
+                return
         actions = reconcile(deployment, owned, self.env.now())
         try:
             await self._apply(deployment, actions)
@@ -99,7 +112,7 @@ class DeploymentController(Controller):
     async def _scale(self, deployment: apps.Deployment, rs: apps.ReplicaSet, replicas: int) -> None:
         changed: apps.ReplicaSet = meta.copy_of(rs)
         before, changed.spec.replicas = rs.spec.replicas, replicas
-        changed.metadata.annotations[DESIRED] = str(bounds(deployment)[0])
+        changed.metadata.annotations.update(size_annotations(deployment))
         await self.client.update(changed)
         if replicas == before:
             return

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from control.api import meta
 from control.api.formats.selectors import from_message, number
 from control.api.meta import copy_of
+from control.controllers.workloads.deployment_scaling import MAX_REPLICAS, proportional_sizes
 from control.controllers.workloads.ownership import scaled_value
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
@@ -21,7 +22,10 @@ from protos.k8s.intstr_pb2 import IntOrString
 HASH_LABEL = "pod-template-hash"
 REVISION = "deployment.kubernetes.io/revision"
 DESIRED = "deployment.kubernetes.io/desired-replicas"
-NOT_INHERITED = (REVISION, DESIRED, "kubectl.kubernetes.io/last-applied-configuration")
+FORMER_REVISIONS = "deployment.kubernetes.io/revision-history"
+FORMER_REVISIONS_MAX = 2000
+"""The length of that annotation above which its oldest numbers are dropped."""
+NOT_INHERITED = (REVISION, FORMER_REVISIONS, DESIRED, MAX_REPLICAS, "kubectl.kubernetes.io/last-applied-configuration")
 ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 HASH_LENGTH = 10
 FAILURE = "ReplicaFailure"
@@ -38,6 +42,7 @@ class Actions:
     """The next actions for one Deployment.
 
     ``scale`` holds (ReplicaSet, desired replicas); ``revise`` is the newest ReplicaSet with the changes to write.
+    ``revision`` is 0 while the current template has no ReplicaSet.
     """
 
     create: apps.ReplicaSet | None = None
@@ -51,19 +56,25 @@ class Actions:
 
 def reconcile(deployment: apps.Deployment, owned: Iterable[apps.ReplicaSet], now: float) -> Actions:
     """Plan the next step for ``deployment``. ``owned``: the ReplicaSets that it controls."""
-    sets = sorted((rs for rs in owned if not meta.is_deleting(rs)), key=lambda rs: (revision_of(rs), rs.metadata.name))
+    is_deleting = meta.is_deleting(deployment)
+    counted = (rs for rs in owned if is_deleting or not meta.is_deleting(rs))
+    sets = sorted(counted, key=lambda rs: (revision_of(rs), rs.metadata.name))
     current = newest(deployment, sets)
     old = [rs for rs in sets if rs is not current]
     revision = _revision(current, old)
-    if meta.is_deleting(deployment):
+    if is_deleting:
         return Actions(status=status_of(deployment, current, old, now)[0])
-    new_set = _new_replica_set(deployment, old, revision) if current is None and not deployment.spec.paused else None
+    only_scales = deployment.spec.paused or _is_resized(deployment, sets)
+    new_set = _new_replica_set(deployment, old, revision) if current is None and not only_scales else None
     status, requeue_after_s = status_of(deployment, current or new_set, old, now, is_new=new_set is not None)
-    scale = () if new_set is not None else tuple(_scale(deployment, current, old))
+    plan_scaling = _resize if only_scales else _roll_out
+    scale = () if new_set is not None else tuple(plan_scaling(deployment, current, old))
     revise = _revise(deployment, current, revision) if current is not None else None
     is_idle = deployment.spec.paused or (current is not None and is_complete(status, bounds(deployment)[0]))
     surplus = _surplus_history(deployment, old) if is_idle else ()  # a failing rollout may need its history
-    return Actions(new_set, scale, revise, tuple(surplus), revision, status, requeue_after_s)
+    return Actions(
+        new_set, scale, revise, tuple(surplus), revision if current or new_set else 0, status, requeue_after_s
+    )
 
 
 def orphans(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> list[apps.ReplicaSet]:
@@ -123,7 +134,7 @@ def _new_replica_set(
     rs.metadata.name = f"{deployment.metadata.name[: NAME_MAX - HASH_LENGTH - 1]}-{hash_value}"
     rs.metadata.namespace = deployment.metadata.namespace
     rs.metadata.labels.update({**deployment.spec.template.metadata.labels, HASH_LABEL: hash_value})
-    rs.metadata.annotations.update({**_annotations(deployment, revision), DESIRED: str(bounds(deployment)[0])})
+    rs.metadata.annotations.update(_annotations(deployment, revision) | size_annotations(deployment))
     rs.metadata.ownerReferences.append(meta.owner_reference(deployment))
     rs.spec.selector.CopyFrom(deployment.spec.selector)
     rs.spec.selector.matchLabels[HASH_LABEL] = hash_value
@@ -141,10 +152,21 @@ def _annotations(deployment: apps.Deployment, revision: int) -> dict[str, str]:
     return {**inherited, REVISION: str(revision)}
 
 
+def size_annotations(deployment: apps.Deployment) -> dict[str, str]:
+    """The annotations that a ReplicaSet gets whenever it is scaled."""
+    desired, surge, _ = bounds(deployment)
+    return {DESIRED: str(desired), MAX_REPLICAS: str(desired + surge)}
+
+
 def _revise(deployment: apps.Deployment, current: apps.ReplicaSet, revision: int) -> apps.ReplicaSet | None:
     """``current`` with the changes that need no rollout; None if it has them."""
     revised: apps.ReplicaSet = copy_of(current)
     revised.metadata.annotations.update(_annotations(deployment, revision))
+    if 0 < revision_of(current) < revision:
+        former = f"{current.metadata.annotations.get(FORMER_REVISIONS, '')},{revision_of(current)}".lstrip(",")
+        while len(former) > FORMER_REVISIONS_MAX:
+            former = former.partition(",")[2]
+        revised.metadata.annotations[FORMER_REVISIONS] = former
     revised.spec.minReadySeconds = deployment.spec.minReadySeconds
     return None if meta.equal(revised, current) else revised
 
@@ -176,20 +198,43 @@ def bounds(deployment: apps.Deployment) -> tuple[int, int, int]:
     return desired, surge, min(max_unavailable, desired)
 
 
-def _scale(
+def _is_resized(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> bool:
+    """Whether ``replicas`` has changed. As in Kubernetes, the existing pods are scaled before a rollout continues."""
+    active = [rs for rs in sets if rs.spec.replicas]
+    can_resize = len(active) == 1 or not _recreates(deployment)
+    return can_resize and any(_was_resized(rs, bounds(deployment)[0]) for rs in active)
+
+
+def _resize(
+    deployment: apps.Deployment, current: apps.ReplicaSet | None, old: Sequence[apps.ReplicaSet]
+) -> Iterable[tuple[apps.ReplicaSet, int]]:
+    """Scale the ReplicaSets that have pods, or else the latest, without advancing the rollout."""
+    desired, surge, _ = bounds(deployment)
+    sets = [rs for rs in (*old, current) if rs is not None]
+    active = [rs for rs in sets if rs.spec.replicas] or sets[-1:]
+    if len(active) <= 1:
+        sizes = [desired] * len(active)
+    elif current is not None and _is_saturated(current, desired):
+        sizes = [desired if rs is current else 0 for rs in active]
+    elif _recreates(deployment):
+        return
+    else:
+        sizes = proportional_sizes(active, desired + surge if desired else 0)
+    for rs, size in zip(active, sizes, strict=True):
+        if size != rs.spec.replicas or _was_resized(rs, desired):
+            yield rs, size
+
+
+def _is_saturated(rs: apps.ReplicaSet, desired: int) -> bool:
+    return rs.spec.replicas == rs.status.availableReplicas == desired and not _was_resized(rs, desired)
+
+
+def _roll_out(
     deployment: apps.Deployment, current: apps.ReplicaSet | None, old: Sequence[apps.ReplicaSet]
 ) -> Iterable[tuple[apps.ReplicaSet, int]]:
     """Plan one step: scale up first, and down as far as the available pods allow."""
     desired, surge, max_unavailable = bounds(deployment)
     active = [rs for rs in (*old, current) if rs is not None and rs.spec.replicas]
-    if len(active) > 1 and not _recreates(deployment) and any(_was_resized(rs, desired) for rs in active):
-        yield from zip(active, _proportional_sizes(active, desired + surge if desired else 0), strict=True)
-        return
-    if deployment.spec.paused:  # it still scales, whichever template its pods have
-        candidates = active or [rs for rs in (*old, current) if rs is not None][-1:]
-        if len(candidates) == 1 and candidates[0].spec.replicas != desired:
-            yield candidates[0], desired
-        return
     if _recreates(deployment) and any(map(_has_pods, old)) and active != [current]:
         yield from ((rs, 0) for rs in old if rs.spec.replicas)
         return
@@ -207,16 +252,6 @@ def _scale(
 def _was_resized(rs: apps.ReplicaSet, desired: int) -> bool:
     """Whether the deployment had another size when ``rs`` was last scaled."""
     return rs.metadata.annotations.get(DESIRED, str(desired)) != str(desired)
-
-
-def _proportional_sizes(active: Sequence[apps.ReplicaSet], size: int) -> Sequence[int]:
-    """Split ``size`` in proportion to current replicas: a stuck rollout does not get all of a growing deployment."""
-    total = sum(rs.spec.replicas for rs in active)
-    shares = [rs.spec.replicas * size // total for rs in active]
-    by_remainder = sorted(range(len(active)), key=lambda i: -(active[i].spec.replicas * size % total))
-    for i in by_remainder[: size - sum(shares)]:
-        shares[i] += 1
-    return shares
 
 
 def _scale_down_old(
@@ -325,6 +360,8 @@ def _progress(
         if reason != TIMED_OUT:
             _set_condition(status, PROGRESSING, "Unknown", PAUSED, "Deployment is paused", now)
         return None
+    if meta.is_deleting(deployment) or (current is None and reason == "NewReplicaSetAvailable"):
+        return None  # a rollout begins with its ReplicaSet, for which Recreate waits until the old pods are gone
     has_stayed_complete = reason == "NewReplicaSetAvailable" and status.replicas == status.updatedReplicas
     if current is not None and is_new:
         message = f'Created new replica set "{current.metadata.name}"'

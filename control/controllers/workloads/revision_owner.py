@@ -26,12 +26,13 @@ class RevisionedOwner(PodOwner):
     async def history(self, owner: Revisioned) -> History:
         """The owner's revisions. Stores that of the current template if it is new. Raises ApiError."""
         known = list_claimable(self.env.informer(apps.ControllerRevision), owner, selector_of(owner))
+        owned = [candidate for candidate in known if meta.is_controlled_by(candidate, owner)]
+        if meta.is_deleting(owner):  # a new dependent would delay the deletion
+            return build_history(owner, owned)
         adopted = orphans(owner, known)
         for revision in adopted:
             await self.adopt(owner, revision)
-        history = build_history(
-            owner, [*adopted, *(candidate for candidate in known if meta.is_controlled_by(candidate, owner))]
-        )
+        history = build_history(owner, [*adopted, *owned])
         return history if history.stored else History(await self._write(owner, history.present), True, history.past)
 
     async def forget(self, owner: Revisioned, history: History, in_use: Collection[str]) -> None:

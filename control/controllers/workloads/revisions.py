@@ -19,8 +19,8 @@ from protos.k8s import core_v1_pb2 as core
 HASH_LABEL = "controller-revision-hash"
 """The label of revisions and pods that identifies the template from which they were created."""
 
-CHANGE_CAUSE = "kubernetes.io/change-cause"
-"""Annotation with the text that ``kubectl rollout history`` shows for a revision."""
+STATEFUL_HASH_LABEL = "controller.kubernetes.io/hash"
+"""The revisions of a StatefulSet have this label instead."""
 
 Revisioned = apps.DaemonSet | apps.StatefulSet
 
@@ -114,8 +114,8 @@ def _new_revision(owner: Revisioned, patch: dict[str, Any], number: int) -> apps
     revision.data.raw = data
     revision.metadata.name = f"{owner.metadata.name}-{revision_hash}"
     revision.metadata.namespace = owner.metadata.namespace
-    revision.metadata.labels.update({**owner.spec.template.metadata.labels, HASH_LABEL: revision_hash})
-    if CHANGE_CAUSE in owner.metadata.annotations:
-        revision.metadata.annotations[CHANGE_CAUSE] = owner.metadata.annotations[CHANGE_CAUSE]
+    label = HASH_LABEL if isinstance(owner, apps.DaemonSet) else STATEFUL_HASH_LABEL
+    revision.metadata.labels.update({**owner.spec.template.metadata.labels, label: revision_hash})
+    revision.metadata.annotations.update(owner.metadata.annotations)
     revision.metadata.ownerReferences.append(meta.owner_reference(owner))
     return revision

@@ -9,6 +9,7 @@ from control.controllers.indexers import list_by_stem
 from control.controllers.workloads.revision_owner import RevisionedOwner
 from control.controllers.workloads.revisions import HASH_LABEL
 from control.controllers.workloads.statefulset_plan import Actions, reconcile
+from knarr.leniencies import Leniency
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 
@@ -39,7 +40,7 @@ class StatefulSetController(RevisionedOwner):
     async def sync(self, key: str) -> None:
         """See Controller.sync."""
         owner = self.owners.get(key)
-        if owner is None or meta.is_deleting(owner):
+        if owner is None:
             return
         history = await self.history(owner)
         namespace, name = owner.metadata.namespace, owner.metadata.name
@@ -51,6 +52,8 @@ class StatefulSetController(RevisionedOwner):
             await self._apply(owner, actions)
         finally:
             await self.report(owner, actions.status)
+        if meta.is_deleting(owner):
+            return
         used = {pod.metadata.labels.get(HASH_LABEL, "") for pod in actions.claim.owned}
         await self.forget(owner, history, {*used, actions.status.currentRevision})
         if actions.requeue_after_s is not None:
@@ -65,7 +68,13 @@ class StatefulSetController(RevisionedOwner):
         for name in actions.conflicts:
             message = f"PersistentVolumeClaim {name} has another controller, so the retention policy ignores it"
             self.recorder.warning(owner, "ConflictingController", message)
+        is_new_spec = owner.status.observedGeneration != owner.metadata.generation
+        limit = owner.spec.updateStrategy.rollingUpdate.maxUnavailable
+        if is_new_spec and (limit.strVal or limit.intVal > 1):
+            self.recorder.not_portable(owner, Leniency.MAX_UNAVAILABLE, "spec.updateStrategy")
         await self.change(owner, actions.create, actions.delete)
+        for name in actions.stuck:
+            self.recorder.not_portable(owner, Leniency.STUCK_STATEFULSET, f"pod {name}")
 
     async def _store(self, owner: apps.StatefulSet, claim: core.PersistentVolumeClaim) -> None:
         try:

@@ -41,6 +41,8 @@ class Actions:
     requeue_after_s: float | None = None
     conflicts: tuple[str, ...] = ()
     """The names of claims that the retention policy cannot delete, because they have another controller."""
+    stuck: tuple[str, ...] = ()
+    """The names of the pods in ``delete`` for which Kubernetes would keep waiting."""
 
 
 def reconcile(
@@ -60,7 +62,7 @@ def reconcile(
     claimed = claim(owner, numbered)
     members = Members(owner, history, claimed.owned, now)
     status, requeue_after_s = members.status()
-    if not settled:
+    if not settled or meta.is_deleting(owner):
         return Actions(claimed, status=status, requeue_after_s=requeue_after_s)
     stored = {volume_claim.metadata.name: volume_claim for volume_claim in claims}
     missing, delete = members.next_step()
@@ -85,6 +87,7 @@ def reconcile(
         status,
         requeue_after_s,
         tuple(_conflicts(members, stored)),
+        tuple(pod.metadata.name for pod in delete if members.blocks_kubernetes(pod)),
     )
 
 
@@ -163,6 +166,12 @@ class Members:
                 return create, delete
         return create, [*delete, *self._renew(delete)]
 
+    def blocks_kubernetes(self, pod: core.Pod) -> bool:
+        """Whether Kubernetes changes no pod of the set until this one is ready."""
+        is_ordered = self.owner.spec.podManagementPolicy != "Parallel"
+        is_unready = not meta.pod_is_ready(pod) and not meta.pod_is_finished(pod)
+        return is_ordered and is_unready and ordinal_of(self.owner, pod) in self.desired
+
     def make(self, ordinal: int) -> core.Pod:
         """A pod for ``ordinal``: of the previous template below the partition, else of the current one.
 
@@ -217,7 +226,7 @@ class Members:
     def status(self) -> tuple[apps.StatefulSetStatus, float | None]:
         """The status, and in how many seconds the next ready pod becomes available (None: none will)."""
         staying = [pod for pod in self.pods.values() if not meta.is_deleting(pod)]
-        waits = [wait for pod in staying if (wait := self.measure.wait_s(pod)) is not None]
+        waits = [wait for pod in self.pods.values() if (wait := self.measure.wait_s(pod)) is not None]
         previous = [pod for pod in staying if pod.metadata.labels.get(HASH_LABEL) == self.previous.metadata.name]
         status = apps.StatefulSetStatus(
             observedGeneration=self.owner.metadata.generation,
@@ -228,7 +237,8 @@ class Members:
             updatedReplicas=sum(map(self.measure.is_current, staying)),
             currentRevision=self.previous.metadata.name,
             updateRevision=self.history.present.metadata.name,
+            collisionCount=self.owner.status.collisionCount,
         )
-        if status.replicas == status.readyReplicas == status.updatedReplicas == len(self.desired):
+        if self.rolls and status.replicas == status.readyReplicas == status.updatedReplicas == len(self.desired):
             status.currentRevision, status.currentReplicas = status.updateRevision, status.updatedReplicas
         return status, min((wait for wait in waits if wait > 0), default=None)

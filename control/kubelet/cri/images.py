@@ -12,10 +12,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from control.api.support.leniencies import REASON, Leniency
 from control.kubelet.cri.keyring import credentials
 from control.kubelet.cri.pullrecords import PullRecords
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.leniencies import REASON, Leniency
 from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core

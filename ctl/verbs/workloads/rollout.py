@@ -30,6 +30,8 @@ RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 PRESERVED_ANNOTATIONS = (
     REVISION,
     "deployment.kubernetes.io/desired-replicas",
+    "deployment.kubernetes.io/max-replicas",
+    "deployment.kubernetes.io/revision-history",
     "kubectl.kubernetes.io/last-applied-configuration",
 )
 """Annotations of the controller and of apply, which an undo does not change."""

@@ -7,13 +7,14 @@ from control.api.codec import from_json
 from control.api.patching.patch import strategic
 from control.api.serialization.encode import to_json
 from control.controllers.workloads.revisions import (
-    CHANGE_CAUSE,
     build_history,
     orphans,
     revisions_to_delete,
     template_of,
 )
 from protos.k8s import apps_v1_pb2 as apps
+
+CHANGE_CAUSE = "kubernetes.io/change-cause"
 
 
 def daemons(image: str = "app:1", kind: str = "DaemonSet", **spec: Any) -> Any:

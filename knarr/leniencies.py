@@ -10,6 +10,10 @@ REASON = "NotPortable"
 WARNING = "Warning: not portable: "
 
 
+class PortabilityWarning(UserWarning):
+    """Something has worked in a test that may fail on Kubernetes. The message names the object and the remedy."""
+
+
 class Leniency(Enum):
     """What knarr does, what happens elsewhere, and how to be independent of the difference."""
 

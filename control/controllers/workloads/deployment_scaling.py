@@ -1,0 +1,31 @@
+"""Proportional scaling: how a Deployment that is resized during a rollout divides the change. Pure."""
+
+from collections.abc import Sequence
+
+from control.api.formats.selectors import number
+from protos.k8s import apps_v1_pb2 as apps
+
+MAX_REPLICAS = "deployment.kubernetes.io/max-replicas"
+"""The sum of a Deployment's replicas and maxSurge at the time when a ReplicaSet was last scaled."""
+
+
+def proportional_sizes(active: Sequence[apps.ReplicaSet], size: int) -> list[int]:
+    """The replicas for the ``active`` ReplicaSets (oldest first), if together they may have ``size``.
+
+    Each keeps its share, so a stuck rollout does not get all of a growing Deployment. The largest is served first and
+    gets what rounding leaves over. Among equals, that is the newest when growing and the oldest when shrinking.
+    """
+    sizes = [rs.spec.replicas for rs in active]
+    total = sum(sizes)
+    remaining, is_growing = size - total, size > total
+    order = sorted(range(len(active)), key=lambda index: (-sizes[index], -index if is_growing else index))
+    for index in order:
+        if not remaining:
+            break
+        previous_size = number(active[index].metadata.annotations.get(MAX_REPLICAS, "")) or total
+        change = max(0, int(sizes[index] * size / previous_size + 0.5)) - sizes[index]
+        change = min(change, remaining) if is_growing else max(change, remaining)
+        sizes[index] += change
+        remaining -= change
+    sizes[order[0]] = max(0, sizes[order[0]] + remaining)
+    return sizes
