@@ -14,15 +14,17 @@ if TYPE_CHECKING:
     from ctl.lib.errors import CtlError as CtlError
     from ctl.testkit.cluster import TemporaryCluster as TemporaryCluster
     from ctl.testkit.namespace import Namespace as Namespace
+    from knarr.leniencies import PortabilityWarning as PortabilityWarning
 
 _LAZY_MODULES = {
     "Client": "control.client",
     "Cluster": "ctl.lab.cluster",
     "CtlError": "ctl.lib.errors",
     "Namespace": "ctl.testkit.namespace",
+    "PortabilityWarning": "knarr.leniencies",
     "TemporaryCluster": "ctl.testkit.cluster",
 }
-__all__ = ["Client", "Cluster", "CtlError", "Namespace", "TemporaryCluster"]
+__all__ = ["Client", "Cluster", "CtlError", "Namespace", "PortabilityWarning", "TemporaryCluster"]
 
 
 def __getattr__(name: str) -> "Any":

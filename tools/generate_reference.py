@@ -15,7 +15,7 @@ DIRECTORY = Path(__file__).parents[1] / "docs/reference"
 NOTICE = "<!-- Generated from the code. Do not edit; run: make docs -->"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "ctl")
 PUBLIC = {
-    "knarr": ("Namespace", "TemporaryCluster", "CtlError", "Cluster", "Client"),
+    "knarr": ("Namespace", "TemporaryCluster", "CtlError", "PortabilityWarning", "Cluster", "Client"),
     "control.client": ("Informer", "WorkQueue"),
     "control.client.errors": (),
     "protos.serving": ("TLS",),

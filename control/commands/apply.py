@@ -7,7 +7,7 @@ that is empty (``namespaceSelector: {}``) from one that was omitted.
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from control.api import errors
@@ -15,6 +15,7 @@ from control.api.kinds import by_message
 from control.api.serialization.encode import to_json
 from control.commands.listing import run_inline
 from control.commands.output import json_text
+from knarr.leniencies import WARNING, Leniency
 
 if TYPE_CHECKING:
     from control.api.meta import ApiObject
@@ -33,10 +34,12 @@ async def apply_one(
     mode: str,
     run: Callable[..., Awaitable[Any]] = run_inline,
     overwrite: bool = True,
+    warn: Callable[[str], None] | None = None,
 ) -> tuple[Any, str]:
     """Apply one manifest; returns the result and what was done. ``mode`` is the value of ``--dry-run``.
 
     Without ``overwrite``, raises BadRequest if it would overwrite a field that was changed since the last apply.
+    ``warn`` receives a warning for each list that kubectl would not update in the same way.
     """
     obj = manifest.obj
     name, namespace = obj.metadata.name, obj.metadata.namespace
@@ -51,10 +54,25 @@ async def apply_one(
     patch, patch_type = await run(create_patch, manifest, live, overwrite)
     if not patch:
         return live, "unchanged"
+    if warn is not None:
+        for field in _replaced_lists(patch):
+            warn(WARNING + Leniency.DUPLICATE_KEYS.describe(f"{field} of {by_message(obj).kind} {name}"))
     if mode == "client":
         return live, "configured"
     stored = await client.patch(type(obj), name, patch, namespace, patch_type, dry_run=mode == "server")
     return stored, "configured"
+
+
+def _replaced_lists(patch: object, field: str = "") -> Iterator[str]:
+    """The lists that a patch replaces as a whole, because their keys do not identify the items."""
+    if patch == {"$patch": "replace"}:
+        yield field
+    elif isinstance(patch, dict):
+        for key, value in patch.items():
+            yield from _replaced_lists(value, key)
+    elif isinstance(patch, list):
+        for item in patch:
+            yield from _replaced_lists(item, field)
 
 
 def create_patch(manifest: Manifest, live: ApiObject, overwrite: bool = True) -> tuple[dict[str, Any], str]:

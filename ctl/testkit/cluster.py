@@ -23,8 +23,10 @@ from ctl.local.state.layout import Layout
 from ctl.testkit.keeper import KEEP, POLL_S, READY, STATE, STOP, WARNINGS
 from ctl.testkit.namespace import Namespace
 from ctl.testkit.options import Options, resolve_options
+from ctl.testkit.portability import recorded_leniencies
 from ctl.testkit.rest import TIMEOUT_S, RestClient
 from knarr import portable
+from knarr.leniencies import PortabilityWarning
 from knarr.linux.compat import spawn_session
 
 PREFIX = "knarr-test-"
@@ -78,6 +80,7 @@ class TemporaryCluster:
         self.nodes, self.containers = options.nodes, options.containers
         self._node_specs, self._snapshot = options.node_specs, options.snapshot
         self._kept: set[str] = set()  # the names of namespaces
+        self._reported: set[str] = set()  # the UIDs of events
         self.share(os.urandom(6).hex(), os.getpid())
         self._keeper = 0  # its pid, if this process has started it
         self.project_dir: Path | None = None
@@ -235,7 +238,10 @@ class TemporaryCluster:
 
     @contextmanager
     def namespace(self, prefix: str = "test") -> Iterator[Namespace]:
-        """Create a namespace for a ``with`` block, and delete it afterwards. Its name is ``prefix`` with a suffix."""
+        """Create a namespace for a ``with`` block, and delete it afterwards. Its name is ``prefix`` with a suffix.
+
+        At the end of the block, each ``NotPortable`` event becomes a ``PortabilityWarning``.
+        """
         name = f"{re.sub('[^a-z0-9]+', '-', prefix.lower())[:40].strip('-') or 'test'}-{os.urandom(4).hex()}"
         api = RestClient(Layout(self.state_dir))
         api.request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
@@ -248,8 +254,11 @@ class TemporaryCluster:
         finally:
             self.namespaces.remove(namespace)
             namespace.close()
+            leniencies = recorded_leniencies(api, self._reported, name)
             if name not in self._kept:
                 self._delete_namespace(api, name)
+        for message in leniencies:
+            warnings.warn(message, PortabilityWarning, stacklevel=3)
 
     @staticmethod
     def _wait_for_defaults(api: RestClient, name: str) -> None:

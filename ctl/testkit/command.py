@@ -15,10 +15,14 @@ from ctl.envtest.assets import variables_of, write_assets
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import refuse_with
+from ctl.local.state.layout import Layout
 from ctl.local.state.settings import flag
 from ctl.testkit.cluster import TemporaryCluster
 from ctl.testkit.environment import apply_variables
+from ctl.testkit.portability import recorded_leniencies
+from ctl.testkit.rest import RestClient
 from ctl.testkit.snapshots.metadata import check_destination
+from knarr.leniencies import WARNING
 
 
 @cli.command("test-cluster", options_first=True)
@@ -91,8 +95,11 @@ def test_cluster(
         for warning in caught:
             cli.echo(f"warning: {warning.message}", err=True)
         if command:
+            api = RestClient(Layout(cluster.state_dir))
             apply_variables(os.environ, cluster.env)
             code = _run(command)
+            for message in recorded_leniencies(api, set()):
+                cli.echo(WARNING + message, err=True)
             if save and not code:
                 signal.signal(signal.SIGINT, signal.default_int_handler)
                 signal.signal(signal.SIGTERM, signal.default_int_handler)

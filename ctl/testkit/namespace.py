@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cached_property
@@ -21,7 +22,9 @@ from ctl.lib.errors import CtlError, explain
 from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from ctl.testkit import report
 from ctl.testkit.environment import apply_variables
+from ctl.testkit.portability import printed_leniencies
 from ctl.testkit.pull_policy import apply_arguments
+from knarr.leniencies import PortabilityWarning
 
 if TYPE_CHECKING:
     from control.client import Client
@@ -353,7 +356,7 @@ class Namespace:
         """Run ``ctl words...`` in this namespace and return the finished process, also if it failed."""
         if words and words[0] in RUNTIME_COMMANDS:
             self._require_containers(f"'ctl {words[0]}'")
-        return subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-P", "-m", "ctl", f"--config={self.kubeconfig}", *words],
             env=self._environment(),
             input=stdin or "",
@@ -361,6 +364,9 @@ class Namespace:
             encoding="utf-8",
             errors="replace",
         )
+        for message in printed_leniencies(result.stderr):
+            warnings.warn(message, PortabilityWarning, stacklevel=2)
+        return result
 
     def ctl(self, *words: str, stdin: str | None = None) -> str:
         """Run ``ctl words...`` in this namespace and return its standard output. It is an error if it fails."""

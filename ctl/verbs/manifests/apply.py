@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from control.api.serialization.documents import Manifest
@@ -83,7 +84,9 @@ async def apply(
             )
         else:
             try:
-                result = await apply_one(client, manifest, dry_run, overwrite=overwrite)
+                result = await apply_one(
+                    client, manifest, dry_run, overwrite=overwrite, warn=partial(cli.echo, err=True)
+                )
             except (errors.Conflict, errors.Invalid):
                 if not force:
                     raise
