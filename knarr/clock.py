@@ -1,4 +1,4 @@
-"""Detects jumps of the wall clock: it was set, or the host resumed from suspend.
+"""Aligns periodic timers, and detects jumps of the wall clock: it was set, or the host resumed from suspend.
 
 Timers run on the monotonic clock, which never jumps. A delay computed from the wall clock is wrong after a jump.
 """
@@ -14,6 +14,16 @@ if TYPE_CHECKING:
 JUMP_S = 30.0
 """The smallest change that counts as a jump. Smaller changes accumulate."""
 POLL_S = 2.0
+EARLY_S = 0.005
+"""How early a timer may fire: event loops round to milliseconds."""
+
+
+def until_tick(period_s: float, now: float | None = None) -> float:
+    """The time from ``now`` to the next multiple of ``period_s`` on the monotonic clock, which all processes share.
+
+    Periodic tasks that sleep this long run together, so that the host wakes up once for all of them.
+    """
+    return period_s + EARLY_S - ((time.monotonic() if now is None else now) + EARLY_S) % period_s
 
 
 class JumpDetector:
@@ -37,7 +47,7 @@ async def sleep(seconds: float) -> None:
 
     detector, deadline = JumpDetector(), time.monotonic() + seconds
     while (remaining_s := deadline - time.monotonic()) > 0 and not detector.has_jumped():  # noqa: ASYNC110 - no event exists
-        await asyncio.sleep(min(remaining_s, POLL_S))
+        await asyncio.sleep(min(remaining_s, until_tick(POLL_S)))
 
 
 async def on_jump(callback: Callable[[], None]) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from control.api import meta
+from knarr.clock import until_tick
 from protos.k8s.core_v1_pb2 import Service
 from proxy.planning.services import plan_listeners
 from proxy.userspace.conflicts import Report
@@ -36,7 +37,7 @@ async def follow(path: Path, services: Callable[[], Iterable[Service]], report: 
     reported: dict[Endpoint, str] = {}
     reported_at = 0.0
     while True:
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(until_tick(POLL_S))
         blocked = _read_blocked(path)
         if blocked == reported and not (blocked and time.monotonic() - reported_at >= REPEAT_S):
             continue

@@ -19,6 +19,7 @@ from control.api.gateway.names import is_gateway_service
 from control.api.networking.hostnames import most_specific
 from control.client import Client, Informer
 from control.client.events import EventRecorder
+from knarr.clock import until_tick
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
 from protos.k8s.core_v1_pb2 import Endpoints, Service
@@ -181,7 +182,7 @@ class ServiceWatch:
     async def _follow_sysctls(self) -> None:
         """Restore or adapt to the kernel's settings when another program changes them, as ``sysctl --system`` does."""
         while True:
-            await asyncio.sleep(routes.POLL_S)
+            await asyncio.sleep(until_tick(routes.POLL_S))
             self._executors.kernel.keep_forwarding()
             self._enforcer.filter_bridges(self._executors.kernel.clients)
             self._keep_localhost()

@@ -149,6 +149,9 @@ class Member:
         self._ticker = Ticker(config.heartbeat_interval_ms / 1000, self._tick, late_max, self._is_idle)
         self._known_leader: MemberId = 0
         self._leader_changed = asyncio.Event()
+        self.leaderless = asyncio.Event()
+        """Set while this member knows no leader."""
+        self.leaderless.set()
         self.leader_changes = 0
         self._ready = asyncio.Event()
         self._stopping = False
@@ -389,6 +392,7 @@ class Member:
 
     def feed(self) -> None:
         """See DriverHost."""
+        self._ticker.resume()
         self._proposals.offer()
         self._sync_lease_clock()
         self._reads.request_read_index(self.node.read_index, self._ticks)
@@ -455,6 +459,9 @@ class Member:
             self._reads.retry_requests()
             self._proposals.note_leader()
             self._driver.notify()
+            self.leaderless.clear()
+        else:
+            self.leaderless.set()
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """See DriverHost."""

@@ -5,9 +5,6 @@ from collections.abc import Callable
 
 from knarr import portable
 
-IDLE_TICKS = 5
-"""How many ticks are delivered together while the member is idle. It is less than any election timeout."""
-
 
 class Ticker:
     """Calls ``tick`` once for every interval that has passed."""
@@ -24,19 +21,30 @@ class Ticker:
         With 1, a delayed member does not mistake its own delay for silence of the others. With lease reads the leader
         needs all ticks, or it would underestimate the age of its lease.
 
-        While ``is_idle`` returns True, the process wakes up less often.
+        While ``is_idle`` returns True, there are no ticks. Call :meth:`resume` when its result may have changed.
         """
         self._interval_s = interval_s
         self._tick = tick
         self._late_max = late_max
         self._is_idle = is_idle
         self._counted_s = _now()
+        self._is_running = asyncio.Event()
+        self._is_running.set()
 
     async def run(self) -> None:
         """Tick until canceled."""
         while True:
-            await asyncio.sleep(self._interval_s * (IDLE_TICKS if self._is_idle() else 1))
+            await asyncio.sleep(self._interval_s)
             self.catch_up()
+            if self._is_idle():
+                self._is_running.clear()
+                await self._is_running.wait()
+
+    def resume(self) -> None:
+        """Tick again, unless the member is still idle. The idle time does not count toward any timeout."""
+        if not (self._is_running.is_set() or self._is_idle()):
+            self._counted_s = _now()
+            self._is_running.set()
 
     def catch_up(self) -> None:
         """Deliver the ticks that are due."""

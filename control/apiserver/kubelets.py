@@ -9,6 +9,7 @@ import json
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from contextlib import aclosing, contextmanager
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Protocol
 from urllib.parse import quote, urlencode
 
@@ -19,6 +20,8 @@ from control import spdystreams
 from control.api import errors
 from control.api.formats import times
 from control.relay import StreamFailed
+from knarr.linux.addresses import can_bind
+from knarr.rpc.http2.channel import Channel
 from knarr.rpc.serving import open_channel
 from knarr.rpc.tls import TLS, Reloading
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
@@ -36,8 +39,9 @@ CONNECT_S = 10.0
 EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "tty"}
 """The names of the streams in a kubelet's query."""
 
-FIXED_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 256 << 10))
+BUFFER_BYTES = 256 << 10
 """How much of a stream this process buffers for a client that does not read. gRPC's default is 4 MiB or more."""
+FIXED_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", BUFFER_BYTES))
 
 
 class Kubelet(Protocol):
@@ -80,10 +84,16 @@ class GrpcKubelet:
 
     A stream is a user's command, which must reach a kubelet that has just restarted. Unary calls collect data from many
     nodes, and must not wait for each node that is known to be down. So only their channel has a backoff.
+
+    A kubelet on this host needs no backoff, and is called without grpcio, whose threads keep an idle host awake.
     """
 
     def __init__(self, address: str, tls: TLS | None) -> None:
-        self._channels = open_channel(address, tls, FIXED_WINDOW, backoff=False), open_channel(address, tls)
+        self._channels: tuple[Any, Any]
+        if _is_local(address):
+            self._channels = Channel(address, tls, buffer_bytes=BUFFER_BYTES), Channel(address, tls)
+        else:
+            self._channels = open_channel(address, tls, FIXED_WINDOW, backoff=False), open_channel(address, tls)
         self._streams, self._unary = map(NodeStub, self._channels)
 
     async def aclose(self) -> None:
@@ -131,6 +141,14 @@ class GrpcKubelet:
             raise _to_api_error(err) from err
 
 
+def _is_local(address: str) -> bool:
+    """Whether ``host:port`` has an IP address of this host. A name does not count, since resolving it would block."""
+    try:
+        return can_bind(str(ip_address(address.rpartition(":")[0].strip("[]"))))
+    except ValueError:
+        return False
+
+
 async def _bidirectional(
     call: grpc.aio.StreamStreamCall, first: "Message", rest: "AsyncIterator[Message]"
 ) -> AsyncGenerator[Any, None]:
@@ -162,8 +180,9 @@ async def _write(call: grpc.aio.StreamStreamCall, request: "Message") -> None:
         raise asyncio.InvalidStateError
     if send := getattr(getattr(call, "_cython_call", None), "send_serialized_message", None):
         await send(request.SerializeToString())
-    else:  # that method is private, so a later grpcio may lack it
+    else:  # knarr's client keeps the status. Also, that method is private, so a later grpcio may lack it
         await call.write(request)
+        await asyncio.sleep(0)  # a write that fits the window does not wait, and would keep the responses unread
 
 
 async def _responses(call: grpc.aio.UnaryStreamCall | grpc.aio.StreamStreamCall) -> AsyncGenerator[Any, None]:

@@ -21,6 +21,7 @@ from control.api import errors, meta
 from control.api.formats import times
 from control.client.client import Client
 from knarr import portable
+from knarr.clock import until_tick
 from knarr.tasks import cancel_and_wait
 from protos.k8s.coordination_v1_pb2 import Lease
 
@@ -29,6 +30,8 @@ log = logging.getLogger(__name__)
 LEASE_S, RENEW_DEADLINE_S, RETRY_S = 15, 10.0, 2.0
 RENEW_AT = 0.5
 """The fraction of the deadline after which a leader renews its lease. Renewals dominate the load of an idle cluster."""
+QUICK = 0.05
+"""A renewal that takes less than this fraction of its period does not bring the next one forward."""
 
 
 def identity_of(listen: str) -> str:
@@ -149,7 +152,11 @@ class LeaderElector:
                 if renewed:
                     # The slower the server responds, the earlier the next renewal must start.
                     elapsed_s, renewed_at = loop.time() - tried_at, tried_at
-                    pause_s = max(0.0, self._renew_deadline_s * RENEW_AT - 2 * elapsed_s)
+                    period_s = self._renew_deadline_s * RENEW_AT
+                    if elapsed_s < period_s * QUICK:  # the store can then write all leases to its disk together
+                        pause_s = until_tick(period_s, tried_at) - elapsed_s
+                    else:
+                        pause_s = period_s - 2 * elapsed_s
                     continue
                 pause_s = self._retry_s
                 if self._observed is not None and self._observed[0] not in ("", self.identity):

@@ -14,6 +14,7 @@ from cri_runtime.cgroups.base import Join, Usage
 from cri_runtime.cgroups.files import ancestors, read, read_int, subdirectory_names
 from cri_runtime.cgroups.limits import Limits
 from cri_runtime.linux.container_pids import pids_by_container, signal_all
+from knarr.clock import until_tick
 
 WATCH_S = 1.0
 """How often memory is compared with the limits. A container can exceed its limit for that long."""
@@ -28,6 +29,8 @@ class EmulatedCgroups:
     def __init__(self, top: Path) -> None:
         self._top = top
         self._limited = {file.parent for file in top.rglob("memory.max")}
+        self._limit_added = asyncio.Event()
+        self._known: dict[tuple[str, int], str] = {}
         self._seen: dict[str, list[int]] = {}
         self._seen_at = 0.0
         self._cpu_ns: dict[str, int] = {}
@@ -36,7 +39,10 @@ class EmulatedCgroups:
     async def watch(self) -> None:
         """Kill containers that use more memory than their limit, as the kernel would. Runs until canceled."""
         while True:
-            await asyncio.sleep(WATCH_S)
+            if not self._limited:
+                self._limit_added.clear()
+                await self._limit_added.wait()
+            await asyncio.sleep(until_tick(WATCH_S))
             for directory in self._limited:
                 self._enforce(directory)
 
@@ -70,6 +76,7 @@ class EmulatedCgroups:
         if limits.memory_bytes > 0:
             (directory / "memory.max").write_text(str(limits.memory_bytes))
             self._limited.add(directory)
+            self._limit_added.set()
         elif limits.memory_bytes < 0:
             (directory / "memory.max").unlink(missing_ok=True)
             self._limited.discard(directory)
@@ -135,7 +142,7 @@ class EmulatedCgroups:
     def _recent(self, container: str) -> list[int]:
         """The recently seen pids of a container. One scan of /proc serves all containers measured together."""
         if time.monotonic() > self._seen_at + WATCH_S / 2:
-            self._seen, self._seen_at = pids_by_container(), time.monotonic()
+            self._seen, self._seen_at = pids_by_container(self._known), time.monotonic()
         return self._seen.get(container, [])
 
 

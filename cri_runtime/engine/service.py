@@ -55,7 +55,8 @@ async def serve(
         requests, used_at = 0, time.monotonic()
         while not watching.done() and time.monotonic() - used_at < idle_s:
             _drain_activations()
-            await asyncio.wait([watching], timeout=min(POLL_S, idle_s))
+            # An engine that is needed cannot exit before ``idle_s`` has passed, so it checks less often.
+            await asyncio.wait([watching], timeout=idle_s / 4 if engine.is_needed else min(POLL_S, idle_s))
             if server.connections or server.requests_count != requests or engine.is_needed:
                 requests, used_at = server.requests_count, time.monotonic()
         log.info("exiting", extra={"cause": watching.result() if watching.done() else "the engine is idle"})

@@ -7,19 +7,31 @@ container's id in its path.
 import os
 
 
-def pids_by_container() -> dict[str, list[int]]:
-    """The pids of each container that has processes, by the container's id."""
-    namespaces: dict[str, list[int]] = {}
-    for name in os.listdir("/proc"):
+def pids_by_container(known: dict[tuple[str, int], str] | None = None) -> dict[str, list[int]]:
+    """The pids of each container that has processes, by the container's id.
+
+    A caller that polls passes the same dictionary as ``known`` each time. It caches the results that are final: a
+    process stays in its container, and one outside our user namespace enters none. The keys are name and inode in
+    /proc, since a reused pid gets another inode.
+    """
+    known = {} if known is None else known
+    processes = {(entry.name, entry.inode()) for entry in os.scandir("/proc") if entry.name.isdigit()}
+    for process in known.keys() - processes:
+        del known[process]
+    namespaces: dict[str, list[tuple[str, int]]] = {}
+    for process in processes - known.keys():
         try:
-            if name.isdigit():
-                namespaces.setdefault(os.readlink(f"/proc/{name}/ns/mnt"), []).append(int(name))
-        except OSError:  # the process has exited, or is outside our user namespace
+            namespaces.setdefault(os.readlink(f"/proc/{process[0]}/ns/mnt"), []).append(process)
+        except PermissionError:
+            known[process] = ""
+        except OSError:  # the process has exited
             continue
+    for members in namespaces.values():
+        if container := next(filter(None, (_container_of(int(name)) for name, _ in members)), ""):
+            known.update(dict.fromkeys(members, container))
     containers: dict[str, list[int]] = {}
-    for pids in namespaces.values():
-        if container := next(filter(None, map(_container_of, pids)), ""):
-            containers.setdefault(container, []).extend(pids)
+    for pid, container in sorted((int(name), container) for (name, _), container in known.items() if container):
+        containers.setdefault(container, []).append(pid)
     return containers
 
 

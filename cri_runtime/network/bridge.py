@@ -29,6 +29,7 @@ from cri_runtime.network.node import firewall_of, remove_bridge, route_localhost
 from cri_runtime.network.private import PrivateAddresses
 from cri_runtime.network.reservation import SOCKETS_MAX, Endpoint, ReservedPorts
 from cri_runtime.network.types import Attachment, HostNetwork, PodIdentity, PortMapping, Subnet, UserNetwork
+from knarr.clock import until_tick
 from knarr.linux import forwarding
 from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets
@@ -510,7 +511,7 @@ async def repair_forever(bridges: Mapping[str, BridgeNetwork]) -> None:
         tasks.create_task(firewall.follow(bridges, check_filters), name="packet filters")
         with forwarding.Monitor() as changes:
             while True:
-                await changes.wait(CHECK_INTERVAL_S)
+                await changes.wait(until_tick(CHECK_INTERVAL_S))
                 for bridge in current():
                     try:
                         await bridge.repair()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 
+from knarr.clock import until_tick
 from knarr.linux.addresses import can_bind, source_address
 
 TYPE_CHECKING = False
@@ -40,7 +41,7 @@ class AddressWatcher:
 
     def check(self, now: float) -> None:
         """Start the program if something has changed. Raises OSError."""
-        self.check_at = now + CHECK_INTERVAL_S
+        self.check_at = now + until_tick(CHECK_INTERVAL_S, now)
         if self._pid:
             self._runs_at = max(self._runs_at, now + self._pause_s / 2)
             return

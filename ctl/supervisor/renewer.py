@@ -7,7 +7,7 @@ import signal
 
 from ctl.supervisor import children
 from ctl.supervisor.spec import describe_exit
-from knarr.clock import POLL_S, JumpDetector
+from knarr.clock import POLL_S, JumpDetector, until_tick
 from knarr.linux import compat
 
 TYPE_CHECKING = False
@@ -42,7 +42,7 @@ class Renewer:
 
     def check(self, now: float) -> None:
         """Start the program if it is due."""
-        self.check_at = now + POLL_S
+        self.check_at = now + until_tick(POLL_S, now)
         if self._clock.has_jumped():
             self._runs_at, self._retry_s = now, RETRY_S_MIN
         if self._pid and now - self._started_at > TIMEOUT_S:

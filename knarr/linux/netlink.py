@@ -27,7 +27,8 @@ NLA_F_NESTED = 0x8000
 SO_SNDBUFFORCE = 32
 SEND_BYTES = 1 << 17
 """The largest batch that fits into a socket's default send buffer."""
-RECEIVE_BYTES = 1 << 18
+RECEIVE_BYTES = 120 << 10
+"""A part of a dump has up to 32 KiB, and a logged packet 64. From 128 KiB on, malloc maps each buffer separately."""
 RESPONSE_TIMEOUT = struct.pack("@qq", 10, 0)
 """A struct timeval. It only guards against a kernel bug, because responses are queued before ``sendmsg`` returns."""
 
@@ -172,10 +173,11 @@ def encode(request: Request, sequence: int) -> bytes:
 
 def split(buf: bytes) -> Iterator[tuple[int, Message]]:
     """The (sequence, message) pairs of one datagram."""
-    while len(buf) >= HEADER.size:
-        length, kind, _, sequence, _ = HEADER.unpack_from(buf)
-        yield sequence, Message(kind, buf[HEADER.size : length])
-        buf = buf[(length + 3) & ~3 :]
+    start = 0
+    while len(buf) - start >= HEADER.size:
+        length, kind, _, sequence, _ = HEADER.unpack_from(buf, start)
+        yield sequence, Message(kind, buf[start + HEADER.size : start + length])
+        start += (length + 3) & ~3
 
 
 def error_of(message: Message, request: Request) -> NetlinkError | None:

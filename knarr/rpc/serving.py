@@ -56,9 +56,10 @@ CHANNEL_OPTIONS: list[tuple[str, Any]] = [
     ("grpc.enable_http_proxy", 0),
 ]
 
+UNIX_PING_INTERVAL_S = 310
 UNIX_SOCKET_OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.default_authority", "localhost"),
-    ("grpc.keepalive_time_ms", 310_000),
+    ("grpc.keepalive_time_ms", UNIX_PING_INTERVAL_S * 1000),
 )
 """Options of a channel to a Unix socket. Servers in Go, such as containerd and CSI drivers, end the calls of a client
 that pings more often than every five minutes. Pings are not needed there: the kernel reports when the server exits."""

@@ -20,6 +20,7 @@ from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import NamedTuple
 
+from knarr.clock import until_tick
 from knarr.linux.netlink import NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, Netlink, NetlinkError, Request, attr, parse_attrs
 
 log = logging.getLogger(__name__)
@@ -144,7 +145,7 @@ async def follow(*changed: Callable[[], None]) -> None:
         notifications.bind((0, RTMGRP_IPV4_ROUTE))
         while True:
             with suppress(OSError):  # TimeoutError, or ENOBUFS after too many notifications
-                async with asyncio.timeout(POLL_S):
+                async with asyncio.timeout(until_tick(POLL_S)):
                     await loop.sock_recv(notifications, 1)
                 seen = []
                 await asyncio.sleep(DEBOUNCE_S)

@@ -41,6 +41,8 @@ async def while_leader_known(member: Member) -> AsyncIterator[None]:
         nonlocal lost
         missed = 0
         while missed < _TIMEOUTS:
+            if not missed:
+                await member.leaderless.wait()
             await asyncio.sleep(member.config.election_timeout_ms / 1000)
             missed = 0 if member.node.leader else missed + 1
         lost = True

@@ -20,6 +20,7 @@ from control.api.kinds import by_name
 from control.api.meta import ObjectT
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.storage import key_of
+from knarr.clock import until_tick
 from protos.k8s.core_v1_pb2 import Endpoints
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from protos.k8s.meta_v1_pb2 import ObjectMeta
@@ -78,7 +79,7 @@ class EndpointReconciler:
         """Reconcile until canceled. While the store is unavailable, clients have to watch at another server."""
         feed = self._registry.feed
         while not self._is_leaving:
-            await asyncio.sleep(ROUND_S)
+            await asyncio.sleep(until_tick(ROUND_S))
             try:
                 async with asyncio.timeout(STORE_TIMEOUT_S):
                     await self._reconcile()

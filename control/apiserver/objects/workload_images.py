@@ -5,13 +5,15 @@ A node may not read workloads, so the API server gives it only this list. The wa
 
 import asyncio
 from collections.abc import Collection
+from contextlib import suppress
 
 from control.api.meta import ApiObject
 from control.api.pods.images import images_of, workload_kinds
-from control.apiserver.store.feed import Feed
+from control.apiserver.store.feed import DEFINITIONS, Feed
+from knarr.tasks import race
 
-POLL_S, WAIT_S_MAX = 0.25, 20.0
-"""How often a waiting request checks for changes, and for how long. Waking it on every write would cost more."""
+PAUSE_S, WAIT_S_MAX = 0.25, 20.0
+"""The pause between two checks of a request while workloads keep changing, and how long the request waits."""
 
 
 def _measure(obj: ApiObject) -> list[tuple[str, int]]:
@@ -25,13 +27,12 @@ def workload_images(feed: Feed) -> set[str]:
 
 async def wait_for_change(feed: Feed, known: Collection[str]) -> None:
     """Return when the images differ from ``known``, when the server stops, or after WAIT_S_MAX."""
-    images, seen = set(known), None
-    for _ in range(int(WAIT_S_MAX / POLL_S)):
-        caches = [*map(feed.cache, workload_kinds(feed.kinds))]
-        changes = [cache.changes for cache in caches]
-        if changes != seen and workload_images(feed) != images:
-            return
-        seen = changes
-        await asyncio.sleep(POLL_S)
-        if caches[0].closed:
-            return
+    images = set(known)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(WAIT_S_MAX):
+            while workload_images(feed) == images:
+                caches = [*map(feed.cache, (*workload_kinds(feed.kinds), DEFINITIONS))]
+                await race(*(cache.changed_or_closed(cache.changes) for cache in caches))
+                await asyncio.sleep(PAUSE_S)
+                if caches[0].closed:
+                    return

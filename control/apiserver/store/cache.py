@@ -325,6 +325,11 @@ class Cache:
         while self._next == at:
             await self._wake.wait()
 
+    async def changed_or_closed(self, since: int) -> None:
+        """Like :meth:`changed`, but also return when the cache is closed."""
+        while self._next == since and not self.closed:
+            await self._wake.wait()
+
     def cursor(self, since: int, topic: str = "") -> "Cursor":
         """A reader of the changes after revision ``since``. Raises Expired when the ring no longer has all of them.
 

@@ -23,7 +23,8 @@ from control.kubelet.decisions.state import (
 )
 from knarr import containerd
 from knarr.redaction import redact
-from knarr.rpc.serving import open_channel
+from knarr.rpc.http2.channel import Channel
+from knarr.rpc.serving import UNIX_PING_INTERVAL_S
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
 from protos.knarr import images_pb2
@@ -37,6 +38,8 @@ log = logging.getLogger(__name__)
 
 CALL_TIMEOUT_S = 120.0
 """Limit of a call that should be quick, seconds (Kubernetes' runtime request timeout is two minutes)."""
+BUFFER_BYTES = 4 << 20
+"""How much of a stream, such as an image, is buffered for a slow reader."""
 
 
 class RuntimeCallError(Exception):
@@ -80,7 +83,7 @@ class Runtime:
 
     def __init__(self, endpoint: str, owner: str = "") -> None:
         self.endpoint, self.spans, self._owner = endpoint, Spans(), owner
-        self._channel = open_channel(endpoint, backoff=False)
+        self._channel: Any = Channel(endpoint, buffer_bytes=BUFFER_BYTES, ping_interval_s=UNIX_PING_INTERVAL_S)
         self._runtime = RuntimeServiceStub(self._channel)
         self._images = ImageServiceStub(self._channel)
         self._own = ImagesStub(self._channel)
@@ -103,11 +106,14 @@ class Runtime:
 
     async def save(self, request: images_pb2.SaveRequest) -> AsyncIterator[images_pb2.Chunk]:
         """An archive with images, in chunks. Only knarr's runtime implements this."""
+        stream = self._own.Save(request)
         try:
-            async for chunk in self._own.Save(request):
+            async for chunk in stream:
                 yield chunk
         except grpc.aio.AioRpcError as err:
             raise _wrap_error("Save", err) from err
+        finally:
+            stream.cancel()
 
     async def load(self, chunks: AsyncIterator[images_pb2.Chunk]) -> None:
         """Read images from an archive."""

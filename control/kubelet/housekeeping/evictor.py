@@ -26,6 +26,7 @@ from control.kubelet.housekeeping.image_gc import ImageCollector, Warn
 from control.kubelet.housekeeping.signals import SignalReader
 from control.kubelet.housekeeping.usage_meter import UsageMeter
 from control.kubelet.worker import PodWorker
+from knarr.clock import until_tick
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +70,7 @@ class Evictor:
             except (RuntimeCallError, OSError) as err:
                 log.info("cannot relieve resource pressure", extra={"cause": str(err)})
             if evicted is None:
-                await asyncio.sleep(INTERVAL_S)
+                await asyncio.sleep(until_tick(INTERVAL_S))
             else:
                 await _wait_for_cleanup([evicted])
 
@@ -130,7 +131,7 @@ class Evictor:
 
     async def _watch_limits(self) -> None:
         while True:
-            await asyncio.sleep(INTERVAL_S)
+            await asyncio.sleep(until_tick(INTERVAL_S))
             started = time.monotonic()
             try:
                 await self.check_limits()

@@ -12,6 +12,7 @@ from pathlib import Path
 from control.kubelet.config.settings import LogPolicy
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.logs.rotation_plan import Rotation, plan_rotation
+from knarr.clock import until_tick
 from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 
@@ -42,7 +43,7 @@ class Rotator:
     async def run(self) -> None:
         """Rotate until canceled."""
         while True:
-            await asyncio.sleep(self._policy.every_s)
+            await asyncio.sleep(until_tick(self._policy.every_s))
             await self.check_once()
 
     async def check_once(self) -> None:

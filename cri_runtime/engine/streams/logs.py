@@ -1,10 +1,9 @@
 """Reads a container's log. The runtime writes it in CRI's format, regardless of the container's log driver."""
 
 import asyncio
-import os
 import time
 from collections.abc import AsyncGenerator, Callable, Collection, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -12,17 +11,15 @@ from urllib.parse import quote_plus
 
 from cri_runtime.engine.filters import regex_search
 from knarr.crilog import Formatter, parse
-from knarr.linux.libc import syscall
+from knarr.linux import inotify
 from knarr.logreader import LogReader
 from knarr.streams.channels import STDERR, STDOUT
-from knarr.subprocesses import wait_readable
 from knarr.tasks import race
 
 BATCH_BYTES = 64 << 10
 """How much of the file goes into one batch. A stalled client keeps a few batches in memory."""
 POLL_S = 0.2
 """The polling interval for a followed log if the user's inotify instances are exhausted."""
-IN_MODIFY = 2
 CHANNELS = {"stdout": STDOUT, "stderr": STDERR}
 
 
@@ -96,17 +93,7 @@ async def read_log(
 
 @contextmanager
 def _watch_directory(directory: Path) -> Iterator[Callable[[], Any]]:
-    """A coroutine function that waits until a file in ``directory`` has been written to. Source: inotify(7)."""
-
-    async def changed() -> None:
-        await wait_readable(fd)
-        os.read(fd, 1 << 16)
-
-    with ExitStack() as stack:
-        wait: Callable[[], Any] = lambda: asyncio.sleep(POLL_S)  # noqa: E731
-        with suppress(OSError):
-            fd = syscall("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
-            stack.callback(os.close, fd)
-            syscall("inotify_add_watch", fd, os.fsencode(directory), IN_MODIFY)
-            wait = changed
-        yield wait
+    """A coroutine function that waits until a file in ``directory`` has been written to."""
+    with inotify.DirectoryWatcher(inotify.WRITES, POLL_S) as watcher:
+        watcher.watch(directory)
+        yield watcher.changed

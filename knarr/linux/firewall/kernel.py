@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from knarr.clock import until_tick
 from knarr.linux import nft
 from knarr.linux.firewall import legacy, ruleset
 from knarr.linux.firewall.marks import accept
@@ -259,7 +260,7 @@ async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) ->
         try:
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(RECHECK_LEGACY_S):
+                    async with asyncio.timeout(until_tick(RECHECK_LEGACY_S)):
                         await changed.wait()
                         await asyncio.sleep(DEBOUNCE_S)
                 if not (changed.is_set() or has_legacy() or loop.time() - checked_at > RECHECK_S):

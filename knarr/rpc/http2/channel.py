@@ -1,8 +1,8 @@
 """A gRPC client for asyncio, with the part of ``grpc.aio.Channel``'s interface that our clients use.
 
-grpcio passes each call between its threads and Python, which takes several times the CPU time of the call itself. This
-client is for programs that make many calls to one server on the same host: the API server to its store, the scheduler
-and the controllers to the API server.
+grpcio passes each call between its threads and Python, which takes several times the CPU time of the call itself, and
+its threads wake up even without calls. This client is for programs that call one server on the same host: the API
+server to its store and kubelet, the scheduler and the controllers to the API server, the kubelet to the runtime.
 """
 
 import asyncio
@@ -42,8 +42,14 @@ class Channel:
 
     _caller: ClientConnection | None = None
 
-    def __init__(self, address: str, tls: TLS | None = None) -> None:
-        """``address``: ``host:port`` or ``unix:///path``. Raises OSError for certificates that cannot be used."""
+    def __init__(
+        self, address: str, tls: TLS | None = None, *, buffer_bytes: int = 0, ping_interval_s: float | None = None
+    ) -> None:
+        """``address``: ``host:port`` or ``unix:///path``. Raises OSError for certificates that cannot be used.
+
+        ``buffer_bytes`` limits how much of a stream is buffered for a caller that does not read; 0 means no limit.
+        """
+        self._buffer_bytes, self._ping_interval_s = buffer_bytes, ping_interval_s
         self._target = target_of(address)
         self._tls = Reloading(tls, tls.client_context) if tls is not None else None
         self._connecting: asyncio.Task[ClientConnection] | None = None
@@ -112,6 +118,31 @@ class Channel:
 
         def call(request: object, **options: Any) -> Stream:
             return Stream(self, method, request_serializer, response_deserializer, request, **options)
+
+        return call
+
+    def stream_unary(
+        self,
+        method: str,
+        request_serializer: Callable[[Any], bytes],
+        response_deserializer: Callable[[bytes], Any],
+        **_: object,
+    ) -> Callable[..., Awaitable[Any]]:
+        """A method with a stream of requests and one response: ``await method(requests)``."""
+
+        async def call(requests: AsyncIterator[object], **options: Any) -> Any:
+            stream = Stream(self, method, request_serializer, response_deserializer, None, **options)
+            try:
+                async for request in requests:
+                    if stream.done():
+                        break
+                    await stream.write(request)
+                await stream.done_writing()
+                if responses := [response async for response in stream]:
+                    return responses[0]
+                raise _error(grpc.StatusCode.INTERNAL, "the response is missing")
+            finally:
+                stream.cancel()
 
         return call
 
@@ -190,10 +221,11 @@ class Channel:
 
     async def _connect(self) -> ClientConnection:
         """Connect. Raises ConnectionError."""
+        options = self._ping_interval_s or PING_INTERVAL_S, PING_TIMEOUT_S, False, self._buffer_bytes
         try:
             async with asyncio.timeout(CONNECT_S):
                 self._caller = await connect(  # set in this step, so that ``close`` either cancels it or closes it
-                    self._target, self._tls.current() if self._tls else None, PING_INTERVAL_S, PING_TIMEOUT_S
+                    self._target, self._tls.current() if self._tls else None, *options
                 )
                 return self._caller
         except OSError as err:
@@ -222,6 +254,11 @@ class Stream:
         self._limits = timeout, wait_for_ready
         self._pending_call: tuple[ClientConnection, Reply] | None = None
         self._is_cancelled = False
+        self._starting = asyncio.Lock()  # a reader and a writer may both be the first
+
+    def done(self) -> bool:
+        """Whether the call has ended."""
+        return self._pending_call is not None and self._pending_call[1].done
 
     async def write(self, request: object) -> None:
         """Send a request. Raises AioRpcError when the call has ended."""
@@ -238,9 +275,10 @@ class Stream:
 
     async def read(self) -> Any:
         """The next response, or ``grpc.aio.EOF``. Raises AioRpcError when the call has failed."""
-        _, reply = await self._begin()
+        caller, reply = await self._begin()
         message = await reply.next()
         if message is not None:
+            caller.credit(reply)
             return self._decode(message)
         if not reply.is_ok:
             raise failure(reply)
@@ -260,11 +298,15 @@ class Stream:
         return True
 
     async def _begin(self) -> tuple[ClientConnection, Reply]:
-        if self._pending_call is None:
-            if self._is_cancelled:
-                raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")
-            self._pending_call = await self._channel.start(self._head, self._message, *self._limits)
-        return self._pending_call
+        return self._pending_call or await self._start()
+
+    async def _start(self) -> tuple[ClientConnection, Reply]:
+        async with self._starting:
+            if self._pending_call is None:
+                if self._is_cancelled:
+                    raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")
+                self._pending_call = await self._channel.start(self._head, self._message, *self._limits)
+            return self._pending_call
 
 
 def failure(reply: Reply) -> grpc.aio.AioRpcError:

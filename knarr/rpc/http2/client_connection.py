@@ -25,8 +25,14 @@ LOST = "the connection was lost"
 class ClientConnection(asyncio.Protocol, Events):
     """One connection to a server. A server that is silent during a call is pinged, and dropped if it stays silent."""
 
-    def __init__(self, silence_s: float, ping_timeout_s: float, closes_on_goaway: bool = False) -> None:
-        """With ``closes_on_goaway``, a GOAWAY from the server also ends the running calls."""
+    def __init__(
+        self, silence_s: float, ping_timeout_s: float, closes_on_goaway: bool = False, buffer_bytes: int = 0
+    ) -> None:
+        """With ``closes_on_goaway``, a GOAWAY from the server also ends the running calls.
+
+        With ``buffer_bytes``, the server has to wait once that much of a stream is unread: see :meth:`credit`.
+        """
+        self._has_backpressure, self._stream_window = bool(buffer_bytes), buffer_bytes or WINDOW_BYTES
         self._loop = asyncio.get_running_loop()
         self._ping_interval_s, self._ping_timeout_s = silence_s, ping_timeout_s
         self._closes_on_goaway = closes_on_goaway
@@ -80,6 +86,13 @@ class ClientConnection(asyncio.Protocol, Events):
         """Wait until the call's send queue is empty, so that a fast writer cannot exhaust memory."""
         await self._writer.wait_drained(reply)
 
+    def credit(self, reply: Reply) -> None:
+        """Let the server send more of a response, unless its messages are unread. Call it after reading one."""
+        if reply.received > self._stream_window // 4 and not (
+            reply.done or (self._has_backpressure and reply.messages)
+        ):
+            self._writer.credit(reply)
+
     def flush(self) -> None:
         """Send now what would be sent at the end of this iteration of the event loop."""
         self._writer.flush()
@@ -109,7 +122,7 @@ class ClientConnection(asyncio.Protocol, Events):
     def connection_made(self, transport: Any) -> None:
         """See asyncio.Protocol."""
         self._transport = self._writer.transport = transport
-        self._writer.begin({frames.SETTINGS_INITIAL_WINDOW_SIZE: WINDOW_BYTES}, WINDOW_BYTES)
+        self._writer.begin({frames.SETTINGS_INITIAL_WINDOW_SIZE: self._stream_window}, WINDOW_BYTES)
         self._timer = self._loop.call_later(self._ping_interval_s, self._keepalive)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -149,8 +162,7 @@ class ClientConnection(asyncio.Protocol, Events):
         stream.take(data)
         if ends:
             return self._finish(stream, grpc.StatusCode.INTERNAL, "the server ended the call without a status")
-        if stream.received > WINDOW_BYTES // 4:
-            self._writer.credit(stream)
+        self.credit(stream)
         if stream.messages:
             stream.wake()
 

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from support.clocks import run_in_virtual_time
 
 from raftstore import ticker
 from raftstore.ticker import Ticker
@@ -27,16 +28,19 @@ def test_late_ticks_are_made_up_for_within_bounds(
     assert counted == [ticks + 1]
 
 
-async def test_the_ticker_wakes_up_less_often_while_idle(monkeypatch: pytest.MonkeyPatch) -> None:
-    slept: list[float] = []
+def test_an_idle_ticker_stops_and_does_not_count_that_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        now, ticks, is_idle = asyncio.get_running_loop().time, [], True
+        monkeypatch.setattr(ticker, "_now", now)
+        counting = Ticker(0.1, lambda: ticks.append(round(now(), 3)), 10, lambda: is_idle)
+        task = asyncio.create_task(counting.run())
+        await asyncio.sleep(30)
+        counting.resume()
+        await asyncio.sleep(30)
+        is_idle = False
+        counting.resume()
+        await asyncio.sleep(0.25)
+        task.cancel()
+        assert ticks == [0.1, 60.1, 60.2]
 
-    async def sleep(seconds: float) -> None:
-        slept.append(round(seconds, 3))
-        if len(slept) == 3:
-            raise asyncio.CancelledError
-
-    monkeypatch.setattr(asyncio, "sleep", sleep)
-    idle_states = iter([False, True, False])
-    with pytest.raises(asyncio.CancelledError):
-        await Ticker(0.1, lambda: None, 1, lambda: next(idle_states)).run()
-    assert slept == [0.1, 0.5, 0.1]
+    run_in_virtual_time(run())

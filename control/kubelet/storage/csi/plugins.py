@@ -6,6 +6,7 @@ Source: Kubernetes' plugin registration; the design "CSI Volume Plugins in Kuber
 import asyncio
 import logging
 import math
+import os
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -68,17 +69,40 @@ class Plugins:
 
     async def run(self) -> None:
         """Register and forget drivers until canceled."""
+        from knarr.linux import inotify  # the simulated kubelet imports this module, also outside Linux
+
         self._registry_dir.mkdir(parents=True, exist_ok=True)
-        while True:
-            sockets = {path: path.stat().st_ino for path in self._registry_dir.rglob("*") if path.is_socket()}
-            for path in [path for path, (inode, _) in self._known.items() if sockets.get(path) != inode]:
-                await self._forget(path)
-            for path, inode in sockets.items():
-                if path not in self._known:
-                    await self._register(path, inode)
-            if time.monotonic() >= self._wipe_at:
-                await self._delete_stale_slices()
-            await asyncio.sleep(POLL_S)
+        with inotify.DirectoryWatcher(inotify.ENTRIES, POLL_S) as watcher:
+            while True:
+                directories = self._directories()
+                watcher.watch(*directories)
+                is_settled = await self._reconcile() and directories == self._directories()
+                await (watcher.changed() if is_settled else asyncio.sleep(POLL_S))
+
+    def _directories(self) -> set[Path]:
+        return {self._registry_dir, *(Path(directory) for directory, _, _ in os.walk(self._registry_dir))}
+
+    def _sockets(self) -> dict[Path, int]:
+        """The inode of each socket in the registry."""
+        sockets = {}
+        for directory, _, names in os.walk(self._registry_dir):
+            for path in (Path(directory, name) for name in names):
+                with suppress(FileNotFoundError):  # its plugin has just removed it
+                    if path.is_socket():
+                        sockets[path] = path.stat().st_ino
+        return sockets
+
+    async def _reconcile(self) -> bool:
+        """Match the drivers to the sockets. Returns False if work remains, as for a plugin that is still starting."""
+        sockets = self._sockets()
+        for path in [path for path, (inode, _) in self._known.items() if sockets.get(path) != inode]:
+            await self._forget(path)
+        for path, inode in sockets.items():
+            if path not in self._known:
+                await self._register(path, inode)
+        if time.monotonic() >= self._wipe_at:
+            await self._delete_stale_slices()
+        return sockets.keys() == self._known.keys() and self._wipe_at == math.inf
 
     async def _delete_stale_slices(self) -> None:
         """Delete the ResourceSlices of drivers that are gone, so that no pod is scheduled to their devices."""

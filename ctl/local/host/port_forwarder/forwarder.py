@@ -4,6 +4,7 @@ import asyncio
 import json
 import logging
 import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -24,22 +25,22 @@ from ctl.local.host.port_forwarder.plan import (
     plan_ipv6_aliases,
     plan_outward,
 )
-from ctl.local.host.port_forwarder.service_ports import ServicePorts
-from ctl.local.host.port_forwarder.sockets import NETLINK_SOCK_DIAG, NetworkNamespace
+from ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts
+from ctl.local.host.port_forwarder.sockets import NetworkNamespace
 from ctl.local.state.addresses import interfaces, source_for
+from knarr.clock import until_tick
 from knarr.files import replace_file
 from knarr.linux import resolver
 from knarr.linux.addresses import source_address
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
-from knarr.linux.netlink import Netlink
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS, owner_of
 from knarr.tasks import start_task
 
 log = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.2
-"""How often to list the ports. The kernel does not report that a socket begins to listen."""
+"""How often to check for changes. The kernel does not report that a socket begins to listen."""
 DEFAULT_ROUTE_PROBE = "192.0.2.1"
 """An address in TEST-NET-1, to which only a default route leads."""
 DUMMY_ADDRESS = "192.0.0.8"
@@ -54,11 +55,21 @@ async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Calla
         forwarder.reconcile()
         on_ready()
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(until_tick(POLL_INTERVAL_S))
             try:
-                forwarder.reconcile()
+                forwarder.poll()
             except OSError as err:
                 log.warning("cannot list the ports", extra={"cause": str(err)})
+
+
+def _version_of(path: str) -> object:
+    """A value that differs after each change of a file, or of the entries of a directory."""
+    try:
+        status = os.stat(path)  # noqa: PTH116 - pathlib takes longer than the system call
+    except OSError:
+        return None
+    # Timestamps are coarse, so a file that has just changed may change again without getting a new one.
+    return object() if abs(time.time() - status.st_ctime) < 1 else (status.st_ino, status.st_ctime_ns)
 
 
 class Relays:
@@ -66,14 +77,20 @@ class Relays:
 
     def __init__(self, side: NetworkNamespace, choose: Callable[[Port, Endpoint, Endpoint], Hop]) -> None:
         self._side, self._choose = side, choose
-        self._diag = side.call(Netlink, NETLINK_SOCK_DIAG)
+        self._listeners = side.call(sockets.Listeners)
         self._open: dict[Port, Relay] = {}
         self.plan: dict[Port, Port] = {}
         self.refused: dict[Port, str] = {}
 
+    def is_outdated(self, now: float) -> bool:
+        """Whether the ports on this side have changed, or a refused one is worth another attempt. Raises OSError."""
+        return self._listeners.may_have_changed(now) and (self._listeners.refresh(now) or bool(self.refused))
+
     def others(self) -> set[Port]:
         """Return the ports on which other programs listen on this side. Raises OSError."""
-        return set(sockets.listening(self._diag, {relay.inode for relay in self._open.values()}))
+        self._listeners.refresh(time.monotonic())
+        own = {relay.inode for relay in self._open.values()}
+        return {port for inode, port in self._listeners.ports.items() if inode not in own}
 
     def socket_for(self, port: Port) -> Port:
         """Return the relay that accepts a port's clients: the one on all IPv4 addresses, if the plan has that."""
@@ -115,10 +132,28 @@ class Forwarder:
         self._requests: set[Port] = set()  # those that the report acknowledges
         self._report = report
         self._reported: dict[str, object] = {}
+        self._files = str(resolver.NODE), str(report.parent / DIRECTORY)
+        self._lowest_port = os.open(LOWEST_PORT, os.O_RDONLY)
+        self._reconciled: object = None
+        """The inputs of the last pass, besides the ports; None if it has left work to do."""
         start_task(tasks, self._gateway.serve_uplink(), name="uplink")
 
-    def reconcile(self) -> None:
-        """Bring the relays and the report up to date. Raises OSError."""
+    def poll(self) -> None:
+        """Reconcile if anything has changed. This is all that an idle forwarder runs. Raises OSError."""
+        now, gateway_state = time.monotonic(), (self._gateway.program, self._gateway.uplink)
+        inputs = *map(_version_of, self._files), os.pread(self._lowest_port, 16, 0), gateway_state
+        if (
+            inputs != self._reconciled
+            or self._translated.have_changed()
+            or self._inward.is_outdated(now)
+            or self._outward.is_outdated(now)
+        ):
+            self._reconciled = None
+            if self.reconcile():
+                self._reconciled = inputs
+
+    def reconcile(self) -> bool:
+        """Bring the relays and the report up to date. Returns False if another pass is needed. Raises OSError."""
         # A container engine serves 127.0.0.11:53 without a socket there.
         names = [
             Port(protocol, server, 53) for server in resolver.servers(resolver.read()) for protocol in sockets.STATES
@@ -139,7 +174,7 @@ class Forwarder:
         for relays in (self._outward, self._inward, self._outgoing):
             relays.reconcile()
         if services.keys() & self._inward.refused.keys():
-            return  # the next pass chooses another port
+            return False  # the next pass chooses another port
         ports = [
             {
                 "machine": str(port),
@@ -157,6 +192,7 @@ class Forwarder:
             with suppress(OSError):  # the disk is full, or 'ctl down --purge' has removed the directory
                 replace_file(self._report, json.dumps(report, indent=2) + "\n")
                 self._reported = report
+        return report == self._reported and not self._outgoing.refused
 
     def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         """The cluster sees a client on another host with its own address, and another local user as

@@ -4,11 +4,14 @@ Source: sock_diag(7). /proc/net/tcp has the same facts, but reading it visits ev
 """
 
 import errno
+import os
+import re
 import socket
 import struct
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import TypeVar
 
@@ -17,7 +20,7 @@ from cri_runtime.network.relay import Side
 from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST6, Port
 from knarr.linux import redirects
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
-from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Netlink, Request, parse_attrs
+from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Message, Netlink, Request, parse_attrs
 
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, INET_DIAG_SKV6ONLY = 4, 20, 11
 STATES = {IPPROTO_TCP: 1 << 10, IPPROTO_UDP: 1 << 7}
@@ -26,6 +29,10 @@ FIRST_EPHEMERAL = 32768
 """UDP sockets from this port on count as clients."""
 MISSING = frozenset({errno.ENOENT})
 MAPPED = bytes(10) + b"\xff\xff"
+COUNTERS = Path("/proc/thread-self/net/sockstat"), Path("/proc/thread-self/net/sockstat6")
+IN_USE = re.compile(rb"inuse (\d+)")
+BUSY_S, RELIST_S = 1.0, 2.7
+"""With the interval between two polls, no change goes unnoticed for more than 3 s."""
 
 T = TypeVar("T")
 
@@ -48,19 +55,54 @@ class NetworkNamespace(Side):
         return self.call(super().open, protocol, address)
 
 
-def listening(kernel: Netlink, excluded: Container[int]) -> Iterator[Port]:
-    """Yield the ports of IPv4 and of ``::1``, except those of the sockets with the inodes ``excluded``."""
-    for protocol, states in STATES.items():
-        for family in (socket.AF_INET, socket.AF_INET6):
-            body = struct.pack("=BBxxI48x", family, protocol, states)
-            tolerated = MISSING if protocol == IPPROTO_UDP else frozenset()  # small kernels lack udp_diag
-            for message in kernel.request(
-                Request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, body, "list the sockets", tolerated)
-            ):
+class Listeners:
+    """The ports of IPv4 and of ``::1`` on which sockets of a network namespace listen. ``ports`` has them by inode.
+
+    The kernel does not report that a socket begins to listen, and listing the sockets is too expensive for each poll.
+    So they are listed when the kernel's count of sockets in use has changed. The count misses a socket that opens
+    while another one closes, so they are also listed for a moment after each change, and every ``RELIST_S``.
+    """
+
+    def __init__(self) -> None:
+        """Watch the calling thread's namespace. Raises OSError."""
+        self._kernel = Netlink(NETLINK_SOCK_DIAG)
+        self._counters = [os.open(path, os.O_RDONLY) for path in COUNTERS if path.exists()]
+        self._counts: list[list[bytes]] = []
+        self._busy_until = self._relist_at = 0.0
+        self._messages: list[list[Message]] = []
+        self.ports: dict[int, Port] = {}
+
+    def may_have_changed(self, now: float) -> bool:
+        """Whether :meth:`refresh` is due. Raises OSError."""
+        counts = [IN_USE.findall(os.pread(fd, 400, 0)) for fd in self._counters]
+        if counts != self._counts:
+            self._counts, self._busy_until = counts, now + BUSY_S
+        return now < self._busy_until or now >= self._relist_at
+
+    def refresh(self, now: float) -> bool:
+        """List the sockets, and return whether ``ports`` has changed. Raises OSError."""
+        messages, before = [self._kernel.request(dump) for _, dump in DUMPS], self.ports
+        self._relist_at = now + RELIST_S
+        if messages == self._messages:
+            return False
+        self._messages, self.ports = messages, {}
+        for (protocol, _), listed in zip(DUMPS, messages, strict=True):
+            for message in listed:
                 number, (inode,) = int.from_bytes(message.payload[4:6]), struct.unpack_from("=I", message.payload, 68)
-                is_server = inode not in excluded and (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL)
-                if is_server and (address := _address_of(message.payload)):
-                    yield Port(protocol, address, number)
+                if (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL) and (address := _address_of(message.payload)):
+                    self.ports[inode] = Port(protocol, address, number)
+        return self.ports != before
+
+
+def _dump_request(protocol: int, family: int) -> Request:
+    body = struct.pack("=BBxxI48x", family, protocol, STATES[protocol])
+    tolerated = MISSING if protocol == IPPROTO_UDP else frozenset()  # small kernels lack udp_diag
+    return Request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, body, "list the sockets", tolerated)
+
+
+DUMPS = [
+    (protocol, _dump_request(protocol, family)) for protocol in STATES for family in (socket.AF_INET, socket.AF_INET6)
+]
 
 
 def _address_of(message: bytes) -> str:
@@ -87,11 +129,8 @@ class TranslatedPorts:
         self._ports: list[Port] | None = None
         self._redirected: dict[Port, Port] = {}  # the proxy's socket -> the port that it serves
 
-    def resolve(self, listeners: Iterable[Port]) -> set[Port]:
-        """Return the ports that clients can connect to, given the sockets that listen. Raises OSError.
-
-        The packet filter is read again only after the kernel has reported a change.
-        """
+    def have_changed(self) -> bool:
+        """Whether the kernel has reported a change of the packet filter since :meth:`resolve`. Raises OSError."""
         with suppress(BlockingIOError):
             while True:
                 try:
@@ -100,7 +139,11 @@ class TranslatedPorts:
                     if err.errno != errno.ENOBUFS:  # ENOBUFS means that notifications were lost
                         raise
                 self._ports = None
-        if self._ports is None:
+        return self._ports is None
+
+    def resolve(self, listeners: Iterable[Port]) -> set[Port]:
+        """Return the ports that clients can connect to, given the sockets that listen. Raises OSError."""
+        if self.have_changed() or self._ports is None:
             self._redirected = {
                 Port(protocol, address, target): Port(protocol, address, number)
                 for (protocol, address, number), target in redirects.read_all(self._kernel).items()
@@ -109,7 +152,7 @@ class TranslatedPorts:
         return {*self._ports, *(self._redirected.get(port, port) for port in listeners)}
 
     def _read(self) -> Iterator[Port]:
-        for listener, served in self._redirected.items():  # ``listening`` takes the proxy's UDP sockets for clients
+        for listener, served in self._redirected.items():  # ``Listeners`` takes the proxy's UDP sockets for clients
             if served.protocol == IPPROTO_UDP and listener.number != redirects.REFUSE:
                 yield served
         for port in list_host_ports(self._kernel):

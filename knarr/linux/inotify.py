@@ -1,0 +1,49 @@
+"""Waits for changes in directories. Source: inotify(7)."""
+
+import asyncio
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+from knarr.linux.libc import syscall
+from knarr.subprocesses import wait_readable
+
+WRITES = 0x2
+"""IN_MODIFY"""
+ENTRIES = 0x40 | 0x80 | 0x100 | 0x200 | 0x400 | 0x800
+"""IN_MOVED_FROM, IN_MOVED_TO, IN_CREATE, IN_DELETE, IN_DELETE_SELF and IN_MOVE_SELF"""
+
+
+class DirectoryWatcher:
+    """Reports ``events`` in directories. If one is missing, or the user's inotify limits are exhausted, it reports a
+    possible change every ``poll_s`` instead. Use it as a context manager."""
+
+    def __init__(self, events: int, poll_s: float) -> None:
+        self._events, self._poll_s = events, poll_s
+        self._fd, self._is_complete = -1, False
+
+    def __enter__(self) -> Self:
+        with suppress(OSError):
+            self._fd = syscall("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._fd >= 0:
+            os.close(self._fd)
+
+    def watch(self, *directories: Path) -> None:
+        """Name all directories to watch. Call it before reading them, so that no change is lost."""
+        self._is_complete = False
+        with suppress(OSError):
+            for directory in directories:
+                syscall("inotify_add_watch", self._fd, os.fsencode(directory), self._events)
+            self._is_complete = True
+
+    async def changed(self) -> None:
+        """Wait until something may have changed since this last returned."""
+        if self._is_complete:
+            await wait_readable(self._fd)
+            os.read(self._fd, 1 << 16)
+        else:
+            await asyncio.sleep(self._poll_s)
