@@ -6,6 +6,7 @@ from pathlib import Path
 
 import protos
 from ctl.client.context import Context
+from ctl.lib.defaults import rootless_user
 from ctl.lib.parsing import cli
 from ctl.local.host.clients import store_access
 from ctl.local.state.cluster import LocalCluster
@@ -16,6 +17,8 @@ DOCKER_OVERRIDES = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCK
 """With these, Docker's clients would expect TLS or use another daemon."""
 OTHER_OVERRIDES = ("HELM_KUBE", "KUBERNETES_MASTER", "ETCDCTL_DISCOVERY_SRV")
 """Prefixes of rarer variables that select another cluster or user. They are cleared only if they are set."""
+TESTCONTAINERS = {"TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1", "TESTCONTAINERS_CONNECTION_MODE": "docker_host"}
+"""In a container, Testcontainers would connect to the bridge's gateway, which without root is in another network."""
 
 
 @cli.command()
@@ -26,6 +29,8 @@ def env(
     """Print endpoints and credentials as shell variables: eval "$(ctl env)"; etcdctl get --prefix /registry."""
     context.note_other_state_dir()
     variables = {"DOCKER_HOST": f"unix://{context.layout.engine_socket}"}
+    if rootless_user():
+        variables |= TESTCONTAINERS
     cleared = [*DOCKER_OVERRIDES]
     if not docker:
         variables = _cluster_variables(context.layout) | variables
