@@ -154,6 +154,9 @@ class Context(GlobalFlags):
         A list command does not start one if none has ever run there, or if the current context belongs to another
         cluster: it prints a message and raises Failure.
         """
+        from ctl.client.images.docker_contexts import warn_about_ignored_settings
+
+        warn_about_ignored_settings(f"{self._run}/docker.sock")
         if explicit := self._explicit_runtime:
             return explicit
         path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET

@@ -25,6 +25,7 @@ container = cli.Group(
     {
         "attach": "ctl.container.run:attach",
         "commit": "ctl.container.copy:commit",
+        "context": "ctl.container.docker_context:create_context",
         "cp": "ctl.container.copy:cp",
         "create": "ctl.container.create:create",
         "diff": "ctl.container.copy:diff",

@@ -11,6 +11,7 @@ import os
 import socket
 
 from ctl.client.docker.errors import DaemonError
+from ctl.client.images.docker_contexts import warn_about_ignored_settings
 from ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False
@@ -31,6 +32,7 @@ def connect(context: Context, is_listing: bool = False) -> Client:
     """Return a client for the engine that the global flags select. Starts the runtime and the engine if they are not
     running, with the exceptions of ``Context.ensure_runtime``."""
     if path := context.listening_engine_socket():
+        warn_about_ignored_settings(path)
         return Client(path)
     endpoint = context.ensure_runtime(is_listing)
     from ctl.client.docker.activation import ensure_engine

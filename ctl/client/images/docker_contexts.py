@@ -1,0 +1,46 @@
+"""Docker's settings for the connection to a daemon. ``ctl`` always uses its own engine, so it warns about them.
+
+Source: docs.docker.com, "Docker contexts", and the files that ``docker context create`` writes.
+"""
+
+import os
+from contextlib import suppress
+
+from ctl.client.images.credentials import docker_config_file, read_config, warn_once
+from ctl.lib.errors import CtlError
+
+# ruff: noqa: PTH120
+# Importing pathlib takes longer than most commands that need this module.
+
+DEFAULT_HOST = "unix:///var/run/docker.sock"
+
+
+def context_file(name: str) -> str:
+    """The path of the file that describes a context."""
+    from hashlib import sha256
+
+    return f"{os.path.dirname(docker_config_file())}/contexts/meta/{sha256(os.fsencode(name)).hexdigest()}/meta.json"
+
+
+def selects(name: str, engine_socket: str) -> bool:
+    """Whether a context exists, and its endpoint is this socket."""
+    if name == "default":
+        host = os.environ.get("DOCKER_HOST") or DEFAULT_HOST
+    else:
+        try:
+            host = str(read_config(context_file(name))["Endpoints"]["docker"]["Host"])
+        except (CtlError, KeyError, TypeError):
+            return False
+    scheme, _, path = host.partition("://")
+    return scheme == "unix" and os.path.realpath(path) == os.path.realpath(engine_socket)
+
+
+def warn_about_ignored_settings(engine_socket: str) -> None:
+    """Warn if docker would use another context, or would send additional headers."""
+    if (name := os.environ.get("DOCKER_CONTEXT")) and not selects(name, engine_socket):
+        warn_once(f"DOCKER_CONTEXT={name} is ignored, because ctl always uses its own engine: unset it, or use docker")
+    with suppress(CtlError):  # the commands that need the file report that it is damaged
+        headers = read_config(docker_config_file()).get("HttpHeaders")
+        # Old versions of docker have saved their User-Agent in every file.
+        if isinstance(headers, dict) and any(header.lower() != "user-agent" for header in headers):
+            warn_once(f"{docker_config_file()}: HttpHeaders is ignored, because ctl connects to its engine directly")
