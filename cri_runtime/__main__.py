@@ -128,6 +128,11 @@ def parser() -> argparse.ArgumentParser:
         help="in a user namespace with one ID, let changes of users and owners in containers fail; default: fake them",
     )
     flags.add_argument(
+        "--keep-id",
+        action="store_true",
+        help="in a user namespace, map the user of a container with bind mounts to the host user",
+    )
+    flags.add_argument(
         "--teardown",
         action="store_true",
         help="remove all pods, cgroups, the bridge, packet filter tables and mounts, and exit",

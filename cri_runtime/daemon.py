@@ -92,6 +92,7 @@ class Config:
     engine_log_max_files: str = ""
     build_cache_max_size: int = DEFAULT_BYTES
     id_emulation: bool = True
+    keep_id: bool = False
 
     @property
     def host_network(self) -> HostNetwork | None:
@@ -125,6 +126,7 @@ async def serve(config: Config) -> None:
         runtime = RuntimeState(config.root, config.state, records, detect(), images.store, network, zygote)
         runtime.host_network = config.host_network
         runtime.emulates_ids = config.id_emulation and PRIVILEGES.has_one_id
+        runtime.keeps_id = config.keep_id
         runtime.cdi_directories = [Path(path) for path in config.cdi_spec_dirs.split(",") if path]
         containers = Containers(runtime)
         sandboxes = Sandboxes(runtime, containers)

@@ -59,6 +59,8 @@ def _check_state(checks: Checklist, container: Container, others: Sequence[Conta
     found = [*_dependencies(container, others), *_connections(container, others)]
     found += [Issue(*finding) for finding in causes.in_log(subject, logs.recent_lines(container.log))]
     doubts = [] if found else [Issue(*finding) for finding in causes.in_settings(subject)]
+    if "devcontainer.metadata" in (container.details["Config"].get("Labels") or {}):
+        doubts += [Issue(*finding) for finding in files.unwritable_workspace(subject)]
     text, steps = _failure(container)
     if text and found:
         first = found.pop(0)

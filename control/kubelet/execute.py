@@ -396,6 +396,7 @@ class Executor:
             services=self.services.service_list(),
             host_ip=node.ip,
             node_name=node.name,
+            keeps_id=node.keeps_id,
             pod_ips=self.subject.ips,
             allocatable=self.services.allocatable,
         )

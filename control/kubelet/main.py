@@ -21,6 +21,8 @@ from control.kubelet.api.rpc import SERVICE, NodeService
 from control.kubelet.config.settings import DEFAULTS, Settings, add_housekeeping_flags, read_settings
 from control.kubelet.config.thresholds import SettingError
 from control.kubelet.cri.built_images import is_built_by_test
+from control.kubelet.cri.cgroups import hierarchies
+from control.kubelet.cri.cpu_weights import CpuWeights
 from control.kubelet.cri.images import Images
 from control.kubelet.cri.peer_images import PeerImages
 from control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
@@ -88,6 +90,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="use an external runtime: ignore pods of other kubelets, and configure its pod network if it has none",
     )
+    add("--keep-id", action="store_true", help="the runtime has this flag, which changes the owners that pods see")
     add("--root-dir", type=Path, default=Path("/var/lib/knarr/kubelet"), help="directory for volumes and logs of pods")
     add(
         "--cgroup-root",
@@ -224,6 +227,7 @@ async def services(
             hugepages=tuple(size for size, total in machine.hugepages if total) if limits_hugepages() else (),
             systemd_cgroups=await runtime.systemd_cgroups() or await uses_systemd(runtime),
             unified_cgroups=Path("/sys/fs/cgroup/cgroup.controllers").exists(),
+            keeps_id=args.keep_id,
             cgroup_root=cgroup_root,
             owner=cgroup_root if args.shared_runtime else "",
             seccomp_root=str(root / "seccomp"),
@@ -250,6 +254,7 @@ async def services(
                     mounter=Mounter(client, args.node_name, plugins, root / "pods", stages),
                     devices=Devices(client, plugins, root / "pods"),
                     device_plugins=DevicePlugins(root / "device-plugins", root / "pods"),
+                    cpu_weights=None if node.systemd_cgroups else CpuWeights(cgroup_root, hierarchies()),
                     service_list=informer.list,
                     runtime_name=version.runtime_name,
                     dead=settings.dead,

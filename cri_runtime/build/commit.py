@@ -30,6 +30,7 @@ from cri_runtime.images.oci.manifest import (
 from cri_runtime.images.oci.reference import normalize
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import ImageStore
+from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.tasks import in_thread
 
 CHANGES = (
@@ -55,7 +56,13 @@ class NewImage:
 
 
 async def commit(
-    store: ImageStore, base: str, upper: Path, mount_points: Sequence[str], run_config: bytes, new: NewImage
+    store: ImageStore,
+    base: str,
+    upper: Path,
+    mount_points: Sequence[str],
+    run_config: bytes,
+    new: NewImage,
+    swap: IdSwap = NO_SWAP,
 ) -> Image:
     """Add an image that consists of the image ``base`` and the changes in an overlay's upper directory.
 
@@ -66,7 +73,7 @@ async def commit(
     layers = [layer.descriptor for layer in image.layers]
     async with store.holding(digest for layer in image.layers for digest in (layer.descriptor.digest, layer.chain_id)):
         lower = await store.lower_dirs(image.id)
-        layer = await in_thread(layer_of, store.blobs, upper, lower, mount_points)
+        layer = await in_thread(layer_of, store.blobs, upper, lower, mount_points, None, swap)
         return await _add(store, config, layers, layer, " ".join(config.cmd or ()), new, names)
 
 

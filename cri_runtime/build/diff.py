@@ -27,6 +27,7 @@ from cri_runtime.images.layers.tree import Rel, Stack, Tree, is_whiteout, split
 from cri_runtime.images.layers.upper import OPAQUE_MARKER
 from cri_runtime.images.layers.validation import WHITEOUT_PREFIX
 from cri_runtime.images.layers.xattrs import read_xattrs
+from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.linux.privileges import PRIVILEGES
 
 _REDIRECT_XATTR = f"{PRIVILEGES.overlay_marks}redirect"
@@ -45,13 +46,18 @@ class Change:
 
 
 def layer_of(
-    blobs: BlobStore, upper: Path, lower: Sequence[Path], mount_points: Iterable[str], mtime_max: int | None = None
+    blobs: BlobStore,
+    upper: Path,
+    lower: Sequence[Path],
+    mount_points: Iterable[str],
+    mtime_max: int | None = None,
+    swap: IdSwap = NO_SWAP,
 ) -> WrittenLayer | None:
     """:func:`write_changes` for directories, ``lower`` topmost first, into a new blob."""
     with ExitStack() as opened, LayerWriter(blobs) as writer:
         stack = Stack([opened.enter_context(Tree(path)) for path in lower])
         mounted = [stack.resolve(split(point), follow_last=True) for point in mount_points]
-        return write_changes(opened.enter_context(Tree(upper)), stack, writer, mtime_max, mounted)
+        return write_changes(opened.enter_context(Tree(upper)), stack, writer, mtime_max, mounted, swap)
 
 
 def write_changes(
@@ -60,17 +66,19 @@ def write_changes(
     writer: LayerWriter,
     mtime_max: int | None = None,
     mounted: Iterable[Rel] = (),
+    swap: IdSwap = NO_SWAP,
 ) -> WrittenLayer | None:
     """Write the layer of an upper directory; None if nothing changed. Blocks.
 
     Args:
         mtime_max: the latest modification time, in seconds, so that the same command gives the same layer.
         mounted: paths of additional mounts. Empty mount points that were created for them are not changes.
+        swap: translates the owners in ``upper`` to the image's.
 
     Raises UnsafeLayer for a directory that overlayfs has renamed without copying, which a layer cannot express.
     """
     count = 0
-    for change in _Differ(upper, lower, mounted).changes():
+    for change in _Differ(upper, lower, mounted, swap).changes():
         count += 1
         if mtime_max is not None:
             change.entry.mtime = min(change.entry.mtime, mtime_max)
@@ -83,7 +91,8 @@ def write_changes(
 
 
 class _Differ:
-    def __init__(self, upper: Tree, lower: Stack, mounted: Iterable[Rel]) -> None:
+    def __init__(self, upper: Tree, lower: Stack, mounted: Iterable[Rel], swap: IdSwap) -> None:
+        self._swap = swap
         self._upper = upper
         self._lower = lower
         self._mount_paths = {rel[:depth] for rel in mounted for depth in range(1, len(rel) + 1)}
@@ -122,7 +131,7 @@ class _Differ:
         below = list(self.changes(rel))
         if not opaque and not below and (self._is_unchanged(rel, st) or self._is_new_mount_path(rel)):
             return
-        entry = directory_entry("/".join(rel), *_attributes(st))
+        entry = directory_entry("/".join(rel), *self._attributes(st))
         with self._upper.directory(rel) as fd:
             entry.pax_headers = read_xattrs(fd)
         yield Change(entry)
@@ -138,7 +147,7 @@ class _Differ:
         before = self._lower.lookup(rel)
         if before is None or not before.is_dir:
             return False
-        return (before.st.st_mode, before.st.st_uid, before.st.st_gid) == (st.st_mode, st.st_uid, st.st_gid)
+        return (before.st.st_mode, before.st.st_uid, before.st.st_gid) == (st.st_mode, *self._owner(st))
 
     def _is_redirected(self, rel: Rel) -> bool:
         try:
@@ -150,13 +159,13 @@ class _Differ:
     def _file(self, rel: Rel, st: os.stat_result) -> Change:
         name, kind = "/".join(rel), stat.S_IFMT(st.st_mode)
         if kind == stat.S_IFLNK:
-            return Change(symlink_entry(name, self._upper.readlink(rel) or "", st.st_uid, st.st_gid, int(st.st_mtime)))
+            return Change(symlink_entry(name, self._upper.readlink(rel) or "", *self._owner(st), int(st.st_mtime)))
         if kind != stat.S_IFREG:
-            return Change(special_entry(name, st, *_attributes(st)))
+            return Change(special_entry(name, st, *self._attributes(st)))
         first = self._links.setdefault((st.st_dev, st.st_ino), name) if st.st_nlink > 1 else name
         if first != name:
-            return Change(link_entry(name, first, *_attributes(st)))
-        entry = file_entry(name, st.st_size, *_attributes(st))
+            return Change(link_entry(name, first, *self._attributes(st)))
+        entry = file_entry(name, st.st_size, *self._attributes(st))
         fd = self._upper.open(rel)
         try:
             entry.pax_headers = read_xattrs(fd)
@@ -164,7 +173,9 @@ class _Differ:
             os.close(fd)
         return Change(entry, rel)
 
+    def _owner(self, st: os.stat_result) -> tuple[int, int]:
+        return self._swap(st.st_uid, st.st_gid)
 
-def _attributes(st: os.stat_result) -> tuple[int, int, int, int]:
-    """Mode, owner, group, and modification time in whole seconds."""
-    return stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid, int(st.st_mtime)
+    def _attributes(self, st: os.stat_result) -> tuple[int, int, int, int]:
+        """Mode, owner, group, and modification time in whole seconds."""
+        return stat.S_IMODE(st.st_mode), *self._owner(st), int(st.st_mtime)

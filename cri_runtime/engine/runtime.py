@@ -11,6 +11,8 @@ from google.protobuf.message_factory import GetMessageClass
 
 from cri_runtime.engine import legacy_runtime
 from cri_runtime.pod.extensions import START_FAILURE
+from knarr.linux.id_swap import NO_SWAP, IdSwap
+from knarr.linux.privileges import PRIVILEGES
 from knarr.rpc.blocking_client import CallFailed, failure_of
 from knarr.rpc.http2.channel import Channel, Stream
 from protos.cri import runtime_pb2 as cri
@@ -86,6 +88,11 @@ class Runtime:
             if err.code not in ("NOT_FOUND", "FAILED_PRECONDITION"):
                 raise
         return None
+
+    async def id_swap(self, cri_id: str) -> IdSwap:
+        """The translation of file owners between a CRI container and the node. Raises CallFailed."""
+        layout = await self.find_layout(cri_id) if PRIVILEGES.is_confined else None
+        return IdSwap(layout.swapped_uid, layout.swapped_gid) if layout else NO_SWAP
 
     async def move_writable_layer(self, from_id: str, to_id: str) -> None:
         """Give the writable layer of one CRI container to another, durably. Idempotent. Raises CallFailed, OSError."""

@@ -13,11 +13,11 @@ from pathlib import Path
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
 from cri_runtime.linux.process import start_ticks
-from cri_runtime.pod import cdi, lifecycle, signals, spec
+from cri_runtime.pod import cdi, keep_id, lifecycle, signals, spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
-from cri_runtime.pod.extensions import DEFERRED_ROOTFS, FILL_VOLUMES, IPC, is_restartable, trusted_annotation
-from cri_runtime.pod.id_shifting import copy_with_shifted_ids
+from cri_runtime.pod.extensions import DEFERRED_ROOTFS, FILL_VOLUMES, IPC, KEEP_ID, is_restartable, trusted_annotation
+from cri_runtime.pod.id_shifting import copy_with_shifted_ids, swapped_layer
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
 from cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox
@@ -27,6 +27,7 @@ from cri_runtime.shim.spec import Hook
 from cri_runtime.shim.status_file import reserve_space
 from cri_runtime.shim.supervisor import SHARED, SHM
 from knarr import stop_plan
+from knarr.linux.id_swap import IdSwap
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
 from knarr.tasks import in_thread
@@ -102,6 +103,11 @@ async def _create(
             os.chown(home / name, ids["uid"], ids["gid"])
         if PRIVILEGES.is_confined:
             lower = await in_thread(copy_with_shifted_ids, lower, home / "shifted", ids)
+    bind_ids = None if ids else keep_id.choose_ids(config.annotations, user, passwd, groups)
+    swapped_ids = bind_ids if runtime.keeps_id or KEEP_ID in config.annotations else None
+    if swapped_ids:
+        os.chown(home / "upper", *swapped_ids)
+        lower = [await _swap_layer(runtime, layer, IdSwap(*swapped_ids)) for layer in lower]
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
     paths = spec.HostPaths(
         container=home,
@@ -122,6 +128,10 @@ async def _create(
         runtime.available_capabilities,
         runtime.emulates_ids,
     )
+    if bind_ids:
+        document["bind_user"] = bind_ids[0]
+    if swapped_ids:
+        document["swapped_ids"] = swapped_ids
     if FILL_VOLUMES in config.annotations:
         async with runtime.volume_filling:
             await in_thread(_fill_new_volumes, config, paths)
@@ -161,6 +171,11 @@ async def _create(
         await sandbox.supervisor.connection.notify("prepare", container=container_id, directory=str(home))
     await durable
     return Container(record)
+
+
+async def _swap_layer(runtime: RuntimeState, layer: Path, swap: IdSwap) -> Path:
+    async with runtime.layer_copying(layer):
+        return await in_thread(swapped_layer, layer, swap)
 
 
 def _fill_new_volumes(config: cri.ContainerConfig, paths: spec.HostPaths) -> None:

@@ -21,6 +21,7 @@ from cri_runtime.pod.users import exists_in_layers, open_in_layers
 from cri_runtime.shim.init import candidate_paths
 from cri_runtime.shim.spec import Mount, Spec
 from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
+from knarr.linux.id_swap import IdSwap
 from knarr.linux.paths import Held, openat2
 
 ENTRIES_MAX = 200
@@ -34,9 +35,14 @@ def diagnose(spec: Spec) -> dict[str, Any]:
     """The facts about a container; nothing if its files cannot be read."""
     try:
         hidden = [{"mount_path": mount["target"], "names": _hidden_names(spec, mount)} for mount in spec["mounts"]]
-        facts = {"hidden_files": [entry for entry in hidden if entry["names"]], "program": _program(spec)}
+        facts: dict[str, Any] = {
+            "hidden_files": [entry for entry in hidden if entry["names"]],
+            "program": _program(spec),
+        }
         sources = [_describe_source(mount) for mount in spec["mounts"] if "lower" not in mount]
         errors = file_errors.explain(spec, partial(_stat, spec))
+        if "bind_user" in spec:
+            facts |= {"bind_user": spec["bind_user"], "keeps_id": "swapped_ids" in spec}
         return {**facts, **errors, "mount_sources": sources, "user": spec["process"]["uid"]}
     except OSError:
         return {}
@@ -142,7 +148,9 @@ def _stat(spec: Spec, path: str) -> os.stat_result | None:
     if (fd := _open(spec, path)) < 0:
         return None
     with Held(fd):
-        return os.fstat(fd)
+        info = os.fstat(fd)
+    owner = IdSwap(*spec.get("swapped_ids", ()))(info.st_uid, info.st_gid)
+    return os.stat_result((*info[: stat.ST_UID], *owner, *info[stat.ST_SIZE :]))
 
 
 def _exists(spec: Spec, path: str) -> bool:

@@ -28,6 +28,13 @@ also applies to the pods of a kubelet."""
 FILL_VOLUMES = "dev.knarr/fill-volumes"
 """Container annotation: the paths of mounts, one on each line, that get the image's files if they are empty and
 everyone may write to them. It also applies to the pods of a kubelet, which chooses the annotations of containers."""
+KEEP_ID = "dev.knarr/keep-id"
+"""Container annotation: ``[UID]:[GID]`` requests keep-id (``keep_id.py``), by default for the container's user."""
+BIND_SOURCES = "dev.knarr/bind-sources"
+"""Container annotation: a JSON list of ``[host path, read-only]`` for its bind mounts or hostPath volumes, which CRI
+does not tell from other volumes. The daemon's ``--keep-id`` depends on them. It also applies to a kubelet's pods."""
+BIND_USER = "dev.knarr/bind-user"
+"""Container annotation: ``USER[:GROUP]`` that works in these mounts, if that is not the user of the first process."""
 LINEAGE = "dev.knarr/lineage"
 """Sandbox annotation: a name that pods share which replace each other. Such a pod gets the address of an earlier one,
 if that is free. It also applies to the pods of a kubelet."""

@@ -1,39 +1,72 @@
-"""Copies layers for a pod with a user namespace on a rootless node, where the kernel refuses id-mapped mounts.
+"""Copies layers for a user namespace on a rootless node, where the kernel refuses id-mapped mounts.
 
-The copy's files belong to the pod's ids. Layers do not change, so paths are safe here.
+The copy's files belong to the namespace's ids. Layers do not change, so paths are safe here.
 """
 
 import os
+import secrets
 import shutil
 import stat
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from cri_runtime.shim.spec import UserNamespace
+from knarr.files import sync_directory
+from knarr.linux.bulk_sync import sync_tree
+from knarr.linux.id_swap import IdSwap
+from knarr.linux.trees import remove_tree
+
+OwnerMap = Callable[[int, int], tuple[int, int]]
 
 
 def copy_with_shifted_ids(layers: Sequence[Path], target: Path, ids: UserNamespace) -> list[Path]:
     """Copy ``layers`` into the new directory ``target``, and return the copies. Blocks. Raises OSError."""
+
+    def shift(uid: int, gid: int) -> tuple[int, int]:
+        return ids["uid"] + min(uid, ids["uids"] - 1), ids["gid"] + min(gid, ids["gids"] - 1)
+
     target.mkdir()
     copies = [target / str(number) for number in range(len(layers))]
     for layer, copy in zip(layers, copies, strict=True):
-        _copy(layer, copy, ids, {})
+        _copy(layer, copy, shift, {})
     return copies
 
 
-def _copy(source: Path, target: Path, ids: UserNamespace, linked: dict[int, Path]) -> None:
+def swapped_layer(layer: Path, swap: IdSwap) -> Path:
+    """The copy of an image's layer for keep-id, which is created at its first use. Blocks. Raises OSError.
+
+    It lies beside the layer, and the image store removes the two together.
+    """
+    copy = layer.with_suffix(f".{swap.uid}-{swap.gid}")
+    if not copy.exists():
+        copy_atomically(layer, copy, swap)
+    return copy
+
+
+def copy_atomically(source: Path, target: Path, map_owner: OwnerMap) -> None:
+    """Copy a tree that is not in use to a missing or empty directory, durably. Blocks. Raises OSError."""
+    scratch = target.with_name(f"copying-{secrets.token_hex(8)}")
+    try:
+        _copy(source, scratch, map_owner, {})
+        sync_tree(scratch)
+        scratch.rename(target)
+        sync_directory(target.parent)
+    finally:
+        remove_tree(scratch)
+
+
+def _copy(source: Path, target: Path, map_owner: OwnerMap, linked: dict[int, Path]) -> None:
     """Copy a file or a tree. ``linked`` has the first copy of each inode that has several names."""
     info = source.lstat()
     if stat.S_ISDIR(info.st_mode):
         target.mkdir()
         for child in source.iterdir():
-            _copy(child, target / child.name, ids, linked)
+            _copy(child, target / child.name, map_owner, linked)
     elif info.st_nlink > 1 and linked.setdefault(info.st_ino, target) != target:
         return os.link(linked[info.st_ino], target, follow_symlinks=False)
     elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode):
         shutil.copyfile(source, target, follow_symlinks=False)
     else:
         os.mknod(target, info.st_mode, info.st_rdev)
-    uid, gid = min(info.st_uid, ids["uids"] - 1), min(info.st_gid, ids["gids"] - 1)
-    os.lchown(target, ids["uid"] + uid, ids["gid"] + gid)
+    os.lchown(target, *map_owner(info.st_uid, info.st_gid))
     shutil.copystat(source, target, follow_symlinks=False)  # after chown, which clears setuid bits and capabilities

@@ -3,13 +3,17 @@
 from contextlib import suppress
 from pathlib import Path
 
+from cri_runtime.pod.id_shifting import copy_atomically
+from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.shim.spec import Spec
 from knarr.files import sync_directory
+from knarr.linux.id_swap import IdSwap
 from protos.knarr.pods_pb2 import ContainerLayout
 
 
 def layout_of(spec: Spec) -> ContainerLayout:
     """The public part of a container's spec."""
+    swap = IdSwap(*spec.get("swapped_ids", ()))
     return ContainerLayout(
         upper_dir=spec["upper"],
         lower_dirs=spec["lower"],
@@ -17,6 +21,8 @@ def layout_of(spec: Spec) -> ContainerLayout:
         mounts=[ContainerLayout.Mount(source=mount["source"], target=mount["target"]) for mount in spec["mounts"]],
         runtime_links=_runtime_links(spec),
         apparmor_profile=spec["process"].get("apparmor", ""),
+        swapped_uid=swap.uid,
+        swapped_gid=swap.gid,
     )
 
 
@@ -35,8 +41,21 @@ def has_layer(home: Path) -> bool:
 
 def move_layer(source: Path, target: Path) -> None:
     """Move the writable layer between the directories of two containers, unless already done. Blocks."""
+    _convert_layer(source, target)
     with suppress(FileNotFoundError):
         (source / "upper").rename(target / "upper")  # over an empty directory
     sync_directory(target)
     with suppress(FileNotFoundError):
         sync_directory(source)
+
+
+def _convert_layer(source: Path, target: Path) -> None:
+    """If keep-id differs between the containers, move the layer by copying it: an exchange of owners in place could not
+    be resumed after a crash."""
+    old, new = read_spec(source), read_spec(target)
+    if not (old and new and has_layer(source)) or old.get("swapped_ids") == new.get("swapped_ids"):
+        return
+    to_container, to_node = (IdSwap(*spec.get("swapped_ids", ())) for spec in (old, new))
+    if not any((target / "upper").iterdir()):
+        copy_atomically(source / "upper", target / "upper", lambda uid, gid: to_node(*to_container(uid, gid)))
+    (source / "upper").rename(source / "converted")  # it is removed with its container

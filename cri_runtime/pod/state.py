@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from cri_runtime.cgroups import Cgroups
+from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.oci.manifest import ImageConfig
 from cri_runtime.linux.process import bounding_set
 from cri_runtime.network.errors import NetworkError
@@ -135,6 +136,9 @@ class RuntimeState:
     available_capabilities: int = field(default_factory=bounding_set)
     emulates_ids: bool = False
     """Whether containers get the filters of ``id_filters.py``. Never on a node with more than one ID."""
+    keeps_id: bool = False
+    """Whether containers get keep-id without requesting it, if their bind mounts need it."""
+    layer_copying: KeyedLocks = field(default_factory=KeyedLocks)
     apparmor: AppArmor = field(default_factory=AppArmor)
     cdi_directories: Sequence[Path] = ()
     """The directories with CDI device specs."""

@@ -36,6 +36,7 @@ from cri_runtime.service.image_messages import (
 )
 from cri_runtime.service.progress import Offer, stream_progress
 from cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
+from knarr.linux.id_swap import IdSwap
 from knarr.tasks import in_thread
 from protos.knarr import images_pb2 as pb
 from protos.knarr import images_pb2_grpc
@@ -322,9 +323,9 @@ class Images(images_pb2_grpc.ImagesServicer):
         upper, new = Path(request.upper), to_new_image(request.image)
         if not upper.is_absolute():
             raise ImageInputError("upper must be the absolute path of a container's upper directory")
-        return image_message(
-            self._store, await commit(self._store, request.base, upper, request.mount_points, request.config, new)
-        )
+        swap = IdSwap(request.swapped_uid, request.swapped_gid)
+        image = await commit(self._store, request.base, upper, request.mount_points, request.config, new, swap)
+        return image_message(self._store, image)
 
     @translate_image_errors
     async def Import(self, requests: AsyncIterator[pb.ImportRequest], context: grpc.aio.ServicerContext) -> pb.Image:

@@ -137,7 +137,7 @@ class Container:
         with child_end:
             fds = init.InitDescriptors(streams, child_end.fileno())
             fds.container = fds.processes = self.pidfd
-            fds.users = self.pidfd if spec["userns"] else -1
+            fds.users = self.pidfd if spec["userns"] or "swapped_ids" in spec else -1
             fds.emulator = self._emulator
             try:
                 pid, pidfd = fork(spec, fds)

@@ -49,7 +49,7 @@ class InitDescriptors:
         self.processes = -1
         """The process namespace to join, if that is not a new one or the node's."""
         self.users = -1
-        """The pod's user namespace, if it has one."""
+        """The user namespace of the pod or the container, if there is one."""
         self.keeper = -1
         """The program of ``reaper.py``, if the container requests an init."""
         self.emulator = -1
@@ -99,7 +99,8 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     if fds.users >= 0:
         step("enter the user namespace")
         setns(fds.users, linux.CLONE_NEWUSER)
-        _set_user(0, 0, [])
+        if spec["userns"]:  # with keep-id, a new working directory in a bind mount must be the host user's
+            _set_user(0, 0, [])
     elif PRIVILEGES.has_one_id and (process["uid"] or process["gid"]):
         step("give the only user the container's ids")
         _rename_user(proc_self, process["uid"], process["gid"])

@@ -177,6 +177,9 @@ def spawn_init(
     fds.emulator = emulator
     fds.volumes = volumes.plan(spec, *others[1:])
     try:
+        if "swapped_ids" in spec:
+            step("create the user namespace for keep-id")
+            fds.users = userns.create_swapped_namespace(*spec["swapped_ids"])
         step("open mount sources")
         for volume in fds.volumes:
             volume.prepare(user_namespace)
@@ -205,7 +208,7 @@ def spawn_init(
         process.discard()
         raise step.failure(err) from err
     finally:
-        for fd in {*streams, fds.keeper} - {-1}:
+        for fd in {*streams, fds.keeper, fds.users} - {-1, user_namespace}:
             os.close(fd)
         for volume in fds.volumes:
             volume.close()

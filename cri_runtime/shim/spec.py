@@ -137,6 +137,10 @@ class Spec(TypedDict):
     devices: list[Device]
     """Device nodes, besides those that every container has."""
     userns: UserNamespace | None
+    swapped_ids: NotRequired[tuple[int, int]]
+    """With keep-id, the user and the group that trade places with root in a user namespace of its own."""
+    bind_user: NotRequired[int]
+    """The user that keep-id applies to, even if it is off. Only for the diagnosis."""
     shm: str
     """The directory to mount on /dev/shm."""
     cgroup_mounts: list[tuple[str, str, str]]

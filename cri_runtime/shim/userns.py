@@ -1,4 +1,4 @@
-"""A pod's user namespace: created once, and entered by each process of the pod after all other namespaces.
+"""The user namespace of a pod, or of a container with keep-id. Each process enters it after all other namespaces.
 
 The node's root user builds the root file systems before that. So the mounts and devices of a pod belong to the node,
 and the pod's processes can do to them what an unprivileged user can. Source: user_namespaces(7).
@@ -10,6 +10,7 @@ import signal
 from cri_runtime.linux.namespace import clone3, setns, unshare
 from cri_runtime.linux.process import write
 from knarr.linux.constants import CLONE_NEWUSER
+from knarr.linux.id_swap import IdSwap, swapped_map
 from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
@@ -22,6 +23,19 @@ KINDS = ("net", "uts", "ipc")
 def create_namespace(ids: "UserNamespace", flags: int) -> int:
     """Create the user namespace, and the pod's other new namespaces (``flags``), which it owns. Join the others, and
     return a descriptor of the user namespace. A child creates them all, and is killed afterwards. Raises OSError."""
+    return _create({"uid": f"0 {ids['uid']} {ids['uids']}\n", "gid": f"0 {ids['gid']} {ids['gids']}\n"}, flags)
+
+
+def create_swapped_namespace(uid: int, gid: int) -> int:
+    """Create a user namespace in which these IDs trade places with root, and return its descriptor. Raises OSError."""
+    maps = {}
+    for name, kept in (("uid", uid), ("gid", gid)):
+        with open(f"/proc/self/{name}_map", "rb") as file:
+            maps[name] = swapped_map(file.read().decode(), kept)
+    return _create(maps, 0)
+
+
+def _create(maps: dict[str, str], flags: int) -> int:
     current = {kind: os.stat(f"/proc/self/ns/{kind}").st_ino for kind in KINDS}
     go, proceed = os.pipe2(os.O_CLOEXEC)
     ready, ready_writer = os.pipe2(os.O_CLOEXEC)
@@ -33,8 +47,8 @@ def create_namespace(ids: "UserNamespace", flags: int) -> int:
     try:
         os.close(go)
         os.close(ready_writer)
-        for name, first, length in (("uid", ids["uid"], ids["uids"]), ("gid", ids["gid"], ids["gids"])):
-            write(f"/proc/{pid}/{name}_map", f"0 {first} {length}\n")
+        for name, text in maps.items():
+            write(f"/proc/{pid}/{name}_map", text)
         os.write(proceed, b"1")
         if not os.read(ready, 1):
             raise OSError(0, "the namespaces could not be made", "")
@@ -74,7 +88,7 @@ def _join(path: str, own: int) -> None:
 
 def chown_streams(spec: "Spec", fds: tuple[int, ...]) -> None:
     """Make a process's user the owner of its streams: programs open them by name, as /dev/stdout. Raises OSError."""
-    uid, gid = spec["process"]["uid"], spec["process"]["gid"]
+    uid, gid = IdSwap(*spec.get("swapped_ids", ()))(spec["process"]["uid"], spec["process"]["gid"])
     if spec["userns"]:
         uid, gid = uid + spec["userns"]["uid"], gid + spec["userns"]["gid"]
     if uid:

@@ -71,7 +71,7 @@ OPTIONS = (
     cli.option("--ipc", default="", metavar="MODE", help="IPC namespace: private, shareable, host or container:NAME."),
     cli.option("--uts", default="", metavar="host", help="Share the host's UTS namespace."),
     cli.option("--cgroupns", default="", metavar="host|private", help="Cgroup namespace to use."),
-    cli.option("--userns", default="", metavar="host", help="User namespace to use."),
+    cli.option("--userns", default="", metavar="MODE", help="User namespace: host, or keep-id[:uid=N,gid=N]."),
     cli.option("-h", "--hostname", default="", help="Host name of the container; its ID by default."),
     cli.option("--dns", **_many, metavar="IP", help="DNS servers."),
     cli.option("--dns-search", **_many, metavar="DOMAIN", help="DNS search domains."),

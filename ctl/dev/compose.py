@@ -42,14 +42,15 @@ class ComposeDeployment:
 
     def __init__(self, context: Context, client: Client, pods: Pods, project: str) -> None:
         self._context, self._client, self._pods, self._project = context, client, pods, project
-        self._node = read_settings(context.layout).node_name
+        settings = read_settings(context.layout)
+        self._node = settings.node_name
         self._placed: Application | None = None
         self._taken: ports.Taken = {}
         self._remote_claims: set[str] = set()
         self._inodes: dict[str, int] = {}
         self._workloads: dict[str, Workload] = {}
         self._waiting: dict[str, str] = {}
-        self._volumes = ServiceVolumes(ImageConfigs(context.ensure_runtime()))
+        self._volumes = ServiceVolumes(ImageConfigs(context.ensure_runtime()), settings.keep_id)
         self._blocked: dict[str, str] = {}
         self._is_due = False
 

@@ -10,7 +10,7 @@ from hashlib import sha256
 
 from control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS
 from ctl.dev.workloads import add_metadata
-from ctl.projects.compose.convert import claim_spec, object_name
+from ctl.projects.compose.convert import SEEDER_SUFFIX, claim_spec, object_name
 from ctl.projects.compose.model import Service
 from ctl.projects.compose.schema import Data
 from ctl.projects.watch.rules import is_below
@@ -54,6 +54,13 @@ def fill_volumes(service: Service, workload: Data, unnamed: list[str]) -> None:
         copies[mount["target"]] = mount["type"] == "volume" and not (options.get("nocopy") or options.get("subpath"))
     paths = [path for path, is_copied in copies.items() if is_copied]
     add_metadata(workload["spec"]["template"], "annotations", FILL_VOLUMES, "\n".join(paths))
+
+
+def remove_seeder(workload: Data) -> None:
+    """Leave all copying to the runtime. With keep-id, the copies of an init container would have other owners."""
+    pod = workload["spec"]["template"]["spec"]
+    if "initContainers" in pod:
+        pod["initContainers"] = [item for item in pod["initContainers"] if not item["name"].endswith(SEEDER_SUFFIX)]
 
 
 def keep_address(workload: Data) -> None:

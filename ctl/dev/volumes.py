@@ -20,8 +20,8 @@ from ctl.projects.compose.schema import Data
 class ServiceVolumes:
     """Before each apply, call ``add_to``, compute the revisions, and then call ``find_blocked``."""
 
-    def __init__(self, images: ImageConfigs) -> None:
-        self._images = images
+    def __init__(self, images: ImageConfigs, keeps_id: bool) -> None:
+        self._images, self._keeps_id = images, keeps_id
         self._old_revisions: dict[str, str] = {}
         """Of the workloads that 0.2 has deployed, by name."""
         self._missing: dict[str, str] = {}
@@ -85,6 +85,8 @@ class ServiceVolumes:
         self._old_revisions.pop(object_name(name), None)
         claims = [continuity.add_claim(workload, path) for path in paths]
         continuity.fill_volumes(service, workload, paths)
+        if self._keeps_id:
+            continuity.remove_seeder(workload)
         if len(project.services | project.inactive) > 1:
             continuity.keep_address(workload)
         if image and "build" in service and self._first_images.setdefault(name, image) != image:

@@ -18,6 +18,7 @@ from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
 from knarr.linux.bulk_sync import sync_paths
+from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.linux.paths import Held, ensure, openat2
 from knarr.linux.trees import remove_tree
 
@@ -44,18 +45,21 @@ class BadArchive(ValueError):
     """An archive cannot be read, or one of its entries is refused."""
 
 
-def pack(root: int, path: str, name: str, owner: Owner | None = None) -> Generator[bytes, None, None]:
+def pack(
+    root: int, path: str, name: str, owner: Owner | None = None, swap: IdSwap = NO_SWAP
+) -> Generator[bytes, None, None]:
     """Yield an archive of ``path`` beneath ``root``, in chunks. Raises OSError.
 
     ``name`` is the name of ``path`` in the archive; if it is empty, the archive has only the directory's contents. A
-    link at the end of ``path`` is followed only if a slash comes after it. ``owner`` replaces that of all entries.
+    link at the end of ``path`` is followed only if a slash comes after it. ``owner`` replaces that of all entries,
+    and ``swap`` translates their own.
     """
     chunk = bytearray()
     linked: dict[tuple[int, int], str] = {}
     for fd, entry_name in _walk(root, path, name):
         if not entry_name:
             continue
-        for piece in _entry_chunks(fd, entry_name, owner, linked):
+        for piece in _entry_chunks(fd, entry_name, owner, swap, linked):
             chunk += piece
             if len(chunk) >= CHUNK_BYTES:
                 yield bytes(chunk)
@@ -91,14 +95,16 @@ def _walk(root: int, path: str, name: str) -> Iterator[tuple[int, str]]:
             os.close(fd)
 
 
-def _entry_chunks(fd: int, name: str, owner: Owner | None, linked: dict[tuple[int, int], str]) -> Iterator[bytes]:
+def _entry_chunks(
+    fd: int, name: str, owner: Owner | None, swap: IdSwap, linked: dict[tuple[int, int], str]
+) -> Iterator[bytes]:
     """Yield the header and content of one entry. ``linked`` maps each hard-linked file to its first name."""
     info = os.fstat(fd)
     if stat.S_ISSOCK(info.st_mode):  # a socket is useless without its listener
         return
     entry = tarfile.TarInfo(name)
     entry.type, entry.mode = _TYPES[stat.S_IFMT(info.st_mode)], stat.S_IMODE(info.st_mode)
-    entry.uid, entry.gid = owner or (info.st_uid, info.st_gid)
+    entry.uid, entry.gid = owner or swap(info.st_uid, info.st_gid)
     entry.mtime = int(info.st_mtime)  # a fraction would need an extra header
     entry.devmajor, entry.devminor = os.major(info.st_rdev), os.minor(info.st_rdev)
     if entry.issym():
@@ -136,6 +142,7 @@ def unpack(
     replace: bool = False,
     durable: bool = False,
     devices: bool = True,
+    swap: IdSwap = NO_SWAP,
 ) -> None:
     """Unpack ``archive``, which is seekable and may be compressed, into ``directory`` beneath ``root``.
 
@@ -143,6 +150,7 @@ def unpack(
     directory replace another kind of file, or the reverse. ``owner`` overrides the owner of all entries. Raises
     OSError, BadArchive. Nothing is written if the archive is incomplete or has a name that escapes ``directory``. With
     ``durable``, the files survive a power failure. Without ``devices``, device nodes and pipes are skipped.
+    ``swap`` translates the owners in the archive.
     """
     archive.seek(0)
     if not archive.read(1):
@@ -155,6 +163,7 @@ def unpack(
                 entry.linkname = _entry_path(directory, entry.linkname)
             entries = [(entry, path) for entry, path in entries if path != _entry_path(directory, ".")]
             for entry, path in entries:
+                entry.uid, entry.gid = swap(entry.uid, entry.gid)
                 _extract_entry(root, path, entry, tar, owner, replace)
             for entry, path in reversed(entries):  # a directory's mode may forbid new entries, which change its time
                 if entry.isdir():

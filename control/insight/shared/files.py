@@ -23,6 +23,8 @@ DEPENDENCY_ERRORS = {
 """The directories of installed packages, each with the errors that its absence causes without naming it."""
 FILE_NAME = re.compile(r"(\.(ya?ml|json|toml|ini|co?nf|cfg|env|xml|properties|sql|sh|py|pem|crt|key|txt)|[a-z]file)$")
 """The names that are hardly ever those of a directory."""
+ROOTLESS_OWNER = "on a rootless node, your files belong to the container's root"
+KEEP_ID_STEP = ("ctl down && ctl up --keep-id", "map that user to you, in containers with bind mounts")
 
 
 def matching(log: Sequence[str], *patterns: str) -> list[str]:
@@ -69,6 +71,14 @@ def doubtful_mounts(subject: Subject) -> Iterator[Finding]:
     """The empty directories of the host that are mounted where a file seems to be meant."""
     named_as_files = [mount for mount in subject.mounts() if mount.host_path and FILE_NAME.search(mount.path)]
     return (_not_a_file(subject, mount) for mount in named_as_files if _is_empty_directory(subject, mount))
+
+
+def unwritable_workspace(subject: Subject) -> Iterator[Finding]:
+    """The bind mounts of a dev container that needs keep-id. Its user works by exec, so no error is in the log."""
+    paths = [mount.path for mount in subject.mounts() if mount.host_path and not mount.is_read_only]
+    facts = subject.facts() if paths else None
+    if facts is not None and facts.bind_user and not facts.keeps_id:
+        yield f"its user {facts.bind_user} does not own {join_names(paths)}: {ROOTLESS_OWNER}", [KEEP_ID_STEP]
 
 
 def _is_empty_directory(subject: Subject, mount: Mount) -> bool:
@@ -161,6 +171,11 @@ def _denied_file(subject: Subject, log: Sequence[str]) -> Finding | None:
     text = f"it runs as user {file.user}, which may not {file.action} {file.path} "
     text += f"(owner {file.owner}:{file.group}, mode {file.mode:04o})"
     if mount := subject.mount_of(file.path):
+        if file.owner == 0 and facts.bind_user and mount.host_path and not facts.keeps_id:
+            return f"{text}: {ROOTLESS_OWNER}", [KEEP_ID_STEP]
+        if file.owner == 0 and facts.keeps_id and not mount.host_path:
+            step = subject.edit(f"remove {mount.label}, or run 'chown -R {file.user} {mount.path}' in it as root")
+            return f"{text}: with keep-id, files that this user has written without it belong to root", [step]
         return text, [subject.grant(file, mount)]
     setting = subject.term("runAsUser", "user")
     return text, [subject.edit(f"check its {setting}, or let the Dockerfile give {file.path} to that user")]

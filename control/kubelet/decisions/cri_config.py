@@ -75,6 +75,8 @@ class Node:
     systemd_cgroups: bool = False
     unified_cgroups: bool = False
     """True if the node has only cgroup v2."""
+    keeps_id: bool = False
+    """True if the runtime has the flag ``--keep-id``."""
     cgroup_root: str = "/"
     owner: str = ""
     """This value marks this kubelet's pods on a shared runtime."""
@@ -310,6 +312,8 @@ def container_config(
         tty=spec.tty,
     )
     config.mounts.extend(_mounts(pod, spec, inputs))
+    if sources := _host_path_sources(pod, spec, inputs):
+        config.annotations[f"{RUNTIME_ANNOTATION_PREFIX}bind-sources"] = json.dumps(sources)
     config.linux.resources.CopyFrom(qos.container_resources(pod, spec, node.memory_bytes))
     config.linux.resources.hugepage_limits.extend(hugepages.limits(pod, spec, node.hugepages))
     if node.unified_cgroups:
@@ -365,6 +369,16 @@ def _annotations(pod: core.Pod, spec: core.Container, attempt: int, backoff_s: f
     if inputs.cycle:
         annotations[CYCLE] = str(inputs.cycle)
     return {**annotations, MESSAGE_PATH: inputs.message_path} if inputs.message_path else annotations
+
+
+def _host_path_sources(pod: core.Pod, spec: core.Container, inputs: Inputs) -> list[tuple[str, bool]]:
+    """The source of each mount of a hostPath volume, and whether it is read-only, for the runtime's keep-id."""
+    names = {volume.name for volume in pod.spec.volumes if volume.volumeSource.HasField("hostPath")}
+    return [
+        (inputs.subpaths.get(index) or volume_path(mount, inputs.volumes), mount.readOnly)
+        for index, mount in enumerate(spec.volumeMounts)
+        if mount.name in names
+    ]
 
 
 def _paths_to_fill(pod: core.Pod, spec: core.Container) -> list[str]:

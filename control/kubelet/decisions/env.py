@@ -41,6 +41,7 @@ class Sources:
     services: Iterable[core.Service] = ()
     host_ip: str = ""
     node_name: str = ""
+    keeps_id: bool = False
     pod_ips: tuple[str, ...] = ()
     allocatable: Mapping[str, str] = field(default_factory=dict)
     env_files: Mapping[tuple[str, str], bytes] = field(default_factory=dict)

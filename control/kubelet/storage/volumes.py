@@ -150,7 +150,9 @@ def _projected_files(pod: core.Pod, projected: core.ProjectedVolumeSource, sourc
         elif source.HasField("serviceAccountToken"):
             token = source.serviceAccountToken
             content = sources.tokens[token.audience, token.expirationSeconds].encode()
-            user = _user(pod)
+            # With keep-id, the same user has another ID on the node in the containers that mount a hostPath volume.
+            has_host_path = any(volume.volumeSource.HasField("hostPath") for volume in pod.spec.volumes)
+            user = -1 if sources.keeps_id and has_host_path else _user(pod)
             is_private = user >= 0 or group_of(pod) is not None
             files.append(File(_require_relative(token.path), content, 0o600 if is_private else mode, user))
         else:

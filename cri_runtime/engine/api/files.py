@@ -23,7 +23,7 @@ async def get_archive(request: web.Request) -> web.StreamResponse:
         headers = {"X-Docker-Container-Path-Stat": base64.b64encode(json.dumps(stat).encode()).decode()}
         if request.method == "HEAD":
             return web.Response(headers=headers)
-        response = await _send(request, root, clean_path(path), stat["name"], headers)
+        response = await _send(request, container, root, clean_path(path), stat["name"], headers)
     _publish(request, container, "archive-path")
     return response
 
@@ -46,7 +46,7 @@ async def export(request: web.Request) -> web.StreamResponse:
     """Send the container's files, without its mounts."""
     container = container_of(request)
     async with engine_of(request).streams.files.layers(container) as root:
-        response = await _send(request, root, "/", "", {})
+        response = await _send(request, container, root, "/", "", {})
     _publish(request, container, "export")
     return response
 
@@ -57,9 +57,12 @@ async def changes(request: web.Request) -> web.Response:
     return json_response(await engine_of(request).streams.files.changes(container_of(request)) or None)
 
 
-async def _send(request: web.Request, root: int, path: str, name: str, headers: dict[str, str]) -> web.StreamResponse:
+async def _send(
+    request: web.Request, container: Container, root: int, path: str, name: str, headers: dict[str, str]
+) -> web.StreamResponse:
     response = web.StreamResponse(headers={**headers, "Content-Type": "application/x-tar"})
-    async with aclosing(stream_archive(root, path, name)) as chunks:
+    swap = await engine_of(request).runtime.id_swap(container.cri_id)
+    async with aclosing(stream_archive(root, path, name, swap)) as chunks:
         async for chunk in chunks:
             await response.prepare(request)
             await response.write(chunk)

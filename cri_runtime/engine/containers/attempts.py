@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from cri_runtime.engine.errors import BadRequest, NotFound
-from cri_runtime.engine.model import translate
+from cri_runtime.engine.model import keep_id, translate
 from cri_runtime.engine.model.mounts import is_engine_socket, with_shm
 from cri_runtime.engine.model.record import Attempt, Container, Mount
 from cri_runtime.engine.model.settings import SHARED_MODES, security_options
@@ -25,6 +25,7 @@ from cri_runtime.pod.rootfs import fill_volumes
 from cri_runtime.pod.users import read_from_layers
 from knarr.files import make_directory, replace_file
 from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
+from knarr.linux.id_swap import IdSwap
 from knarr.linux.mount import mount, umount2
 from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
@@ -166,7 +167,7 @@ class Attempts:
         """Start the prepared attempt."""
         height, width = [*container.host["ConsoleSize"], 0, 0][:2]
         size = [(extensions.TERMINAL_SIZE, f"{width}x{height}")] if container.config["Tty"] and width else []
-        with _tmpfs_mounted(container):
+        with _tmpfs_mounted(container, await self._runtime.id_swap(container.cri_id)):
             await self._cri.StartContainer(cri.StartContainerRequest(container_id=container.cri_id), metadata=size)
 
     async def release(self, container: Container) -> None:
@@ -253,19 +254,13 @@ def unmount_tmpfs(directory: Path) -> None:
 
 
 @contextmanager
-def _tmpfs_mounted(container: Container) -> Iterator[None]:
+def _tmpfs_mounted(container: Container, swap: IdSwap) -> Iterator[None]:
     """Mount each tmpfs on the node while the container starts. The container's bind mounts then keep them alive."""
     with ExitStack() as stack:
         for index, entry in enumerate(with_shm(container)):
             if entry.kind == "tmpfs":
                 options, path = entry.options.split(","), str(_tmpfs_path(container, index))
                 flags = tmpfs_flags(options)
-                mount(
-                    "tmpfs",
-                    path,
-                    "tmpfs",
-                    flags,
-                    ",".join(["mode=1777", *(option for option in options if "=" in option)]),
-                )
+                mount("tmpfs", path, "tmpfs", flags, ",".join(keep_id.tmpfs_options(["mode=1777", *options], swap)))
                 stack.callback(umount2, path, MNT_DETACH)
         yield

@@ -20,7 +20,7 @@ from cri_runtime.engine.containers.journal import Journal, JournalEntry
 from cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from cri_runtime.engine.events import Events
-from cri_runtime.engine.model import legacy_format, record, settings, support, translate
+from cri_runtime.engine.model import keep_id, legacy_format, record, settings, support, translate
 from cri_runtime.engine.model.docker_types import (
     Config,
     Endpoint,
@@ -33,6 +33,8 @@ from cri_runtime.engine.model.restarts import check_policy, has_policy
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import ANONYMOUS
 from cri_runtime.pod.extensions import CONTAINER, is_restartable
+from cri_runtime.pod.keep_id import host_ids
+from knarr.linux.privileges import PRIVILEGES
 from knarr.rpc.blocking_client import CallFailed
 from knarr.tasks import in_thread, shielded
 from protos.cri import runtime_pb2 as cri
@@ -122,12 +124,22 @@ class Containers(Lifecycle):
         if host["NetworkMode"] == "host" or host["UTSMode"]:
             config = {**config, "Hostname": config["Hostname"] or socket.gethostname()}
         container.config = settings.merge_image_config(config, image.get("config") or {}, id)
+        if keep_id.is_requested(host) and not container.config["User"]:
+            container.config["User"] = keep_id.requested_user(host, host_ids())
         mounts = requested_mounts(container.config, host, self.find)
         container.name = name.removeprefix("/") or random_name(self._names(), random.SystemRandom())
         check_name(container.name, self._names())
         self._table[id] = container
         await shielded(self._make(container, mounts))
-        return container, warnings
+        return container, warnings + await self._keep_id_warnings(container)
+
+    async def _keep_id_warnings(self, container: Container) -> list[str]:
+        host = container.host
+        if keep_id.is_requested(host) and not PRIVILEGES.is_confined:
+            return ["keep-id maps no IDs, because this engine runs as root: containers have the host's users."]
+        if keep_id.has_limited_capabilities(host) and (await self._runtime.id_swap(container.cri_id)).uid:
+            return ["With keep-id, capabilities do not apply to the network and to mounts: use --userns host for that."]
+        return []
 
     async def _make(self, container: Container, mounts: list[MountRequest]) -> None:
         mounts = [*map(_with_volume_name, mounts)]

@@ -36,6 +36,8 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
                 image=new,
                 base=container.image_id,
                 upper=layout.upper_dir,
+                swapped_uid=layout.swapped_uid,
+                swapped_gid=layout.swapped_gid,
                 mount_points=runtime_paths(layout),
                 config=json.dumps(merged).encode(),
             )

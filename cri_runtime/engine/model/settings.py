@@ -121,7 +121,7 @@ def check_host(host: HostConfig) -> None:
         ("PID", host["PidMode"], "|host|container:.+"),
         ("IPC", host["IpcMode"], "private|shareable|none|host|container:.+"),
         ("UTS", host["UTSMode"], "|host"),
-        ("USER", host["UsernsMode"], "|host"),
+        ("USER", host["UsernsMode"], "|host|keep-id(:[ug]id=[0-9]{1,10}(,[ug]id=[0-9]{1,10})?)?"),
         ("cgroup namespace", host["CgroupnsMode"], "private|host"),
     ):
         if not re.fullmatch(modes, mode):

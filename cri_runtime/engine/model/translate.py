@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.model import legacy_format
+from cri_runtime.engine.model import keep_id, legacy_format
 from cri_runtime.engine.model.docker_types import (
     DeviceRequest,
     HostConfig,
@@ -109,6 +109,7 @@ def container_config(
         tty=settings["Tty"],
         stop_signal=stop_signal,
     )
+    config.annotations.update(keep_id.annotations(container))
     timeout_s = stop_timeout_s(container)
     config.annotations[stop_plan.ANNOTATION] = json.dumps(
         {"grace_s": stop_plan.TIMEOUT_S if timeout_s < 0 else timeout_s}

@@ -24,6 +24,7 @@ from cri_runtime.images.layers.tree import Rel, resolve, split
 from cri_runtime.pod.rootfs import Bind, mount_root
 from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.bulk_sync import sync_tree
+from knarr.linux.id_swap import IdSwap
 from knarr.linux.layer_diff import changes_in
 from knarr.linux.paths import Held, openat2
 from knarr.tasks import in_thread
@@ -101,9 +102,12 @@ class Files:
                         raise BadRequest(f"{'container rootfs' if is_root else 'mounted volume'} is marked read-only")
             except (NotADirectoryError, FileNotFoundError):
                 raise BadRequest("extraction point is not a directory") from None
-            owner = await self._user_of(container) if as_user and container.config["User"] else None
+            swap = await self._runtime.id_swap(container.cri_id)
+            owner = swap(*await self._user_of(container)) if as_user and container.config["User"] else None
             try:
-                await in_thread(lambda: unpack(root, clean_path(path), archive, owner, replace, durable=True))
+                await in_thread(
+                    lambda: unpack(root, clean_path(path), archive, owner, replace, durable=True, swap=swap)
+                )
             except BadArchive as err:
                 raise BadRequest(str(err)) from None
 
@@ -127,9 +131,9 @@ class Files:
         return [{"Path": path, "Kind": KINDS.index(kind)} for kind, path in changes]
 
 
-async def stream_archive(root: int, path: str, name: str) -> AsyncGenerator[bytes, None]:
+async def stream_archive(root: int, path: str, name: str, swap: IdSwap) -> AsyncGenerator[bytes, None]:
     """The chunks of :func:`pack`, read in a thread. Close it before ``root``."""
-    with closing(pack(root, path, name)) as chunks:
+    with closing(pack(root, path, name, swap=swap)) as chunks:
         while chunk := await in_thread(lambda: next(chunks, b"")):
             yield chunk
 

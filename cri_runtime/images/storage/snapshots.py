@@ -5,6 +5,7 @@ On disk below ``root``::
     snapshots/<key>/        the unpacked layer, an overlayfs lower directory; key: the chain id's first 128 bits,
                             because all lowerdir= paths of one mount must fit a page
     snapshots/<key>.json    chain id, diff id, bytes and inodes; written when the directory is durable
+    snapshots/<key>.<ids>/  a copy with other owners, which the runtime creates for keep-id
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
 A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. Older releases
@@ -245,11 +246,11 @@ class Snapshots:
             self._known.pop(snapshot.chain_id, None)
             self._checked.discard(snapshot.chain_id)
             path = self.path(snapshot.chain_id)
-            renamed = self._unpacking / secrets.token_hex(8)
-            path.rename(renamed)
+            trees = (*self._dir.glob(f"{path.name}.*-*"), path)
+            renamed = [tree.rename(self._unpacking / secrets.token_hex(8)) for tree in trees]
             path.with_suffix(".json").unlink(missing_ok=True)
             sync_directory(self._dir)  # so that a power failure cannot restore it without its files
-            _remove_trees([renamed])
+            _remove_trees(renamed)
         return sum(s.size_bytes for s in unused)
 
 

@@ -270,6 +270,8 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
         argv.append("--rotate-certificates")
     if settings.runtime:
         argv.append("--shared-runtime")
+    if settings.keep_id and rootless_user():
+        argv.append("--keep-id")
     argv += _encryption(cluster)
     if node.mark:
         argv += [f"--machine-ip={settings.node_ip}", f"--host-netns={files.host_netns}"]
@@ -317,6 +319,8 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
     ]
     if not settings.id_emulation:
         argv.append("--no-id-emulation")
+    if settings.keep_id:
+        argv.append("--keep-id")
     if node.mark:
         argv += [
             f"--host-netns={files.host_netns}",

@@ -157,6 +157,11 @@ class Settings:
         True, "--id-emulation/--no-id-emulation",
         "Without root and subordinate IDs, fake changes of users and file owners in containers (default).",
     )  # fmt: skip
+    keep_id: bool = setting(
+        False, "--keep-id/--no-keep-id",
+        "Without root, map a container's non-root user to you, so that it can write to bind mounts (default off).",
+        to=(BACKUPS,),
+    )  # fmt: skip
     rest: bool = setting(
         False, "--rest/--no-rest", "Serve Kubernetes' HTTP API, for kubectl and pods (default).", to=(BACKUPS,)
     )

@@ -1,0 +1,32 @@
+"""The ID mapping of keep-id (``cri_runtime/pod/keep_id.py``): a user and a group trade places with root. Pure."""
+
+
+class IdSwap:
+    """Translates IDs between a container and its node, in either direction. ``IdSwap()`` changes nothing."""
+
+    def __init__(self, uid: int = 0, gid: int = 0) -> None:
+        self.uid, self.gid = uid, gid
+
+    def __call__(self, uid: int, gid: int) -> tuple[int, int]:
+        """The same owner, as the other side sees it."""
+        return _swap(uid, self.uid), _swap(gid, self.gid)
+
+
+NO_SWAP = IdSwap()
+
+
+def _swap(number: int, kept: int) -> int:
+    return {0: kept, kept: 0}.get(number, number)
+
+
+def swapped_map(parent_map: str, kept: int) -> str:
+    """The uid_map or gid_map of a namespace that has all IDs of its parent, with ``kept`` and 0 exchanged."""
+    lines = []
+    for line in parent_map.splitlines():  # the kernel refuses a range that spans two of the parent's
+        start, _, count = map(int, line.split())
+        limit = start + count
+        for end in sorted({1, kept, kept + 1, limit}):
+            if start < end <= limit:
+                lines.append(f"{start} {_swap(start, kept)} {end - start}\n")
+                start = end
+    return "".join(lines)
