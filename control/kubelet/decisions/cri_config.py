@@ -5,8 +5,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from control.api.admission.podwarnings import APPARMOR_CONTAINER
 from control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS, UNSET_ENV
+from control.api.pods.apparmor import annotated_profile
 from control.api.pods.references import containers_of
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.env import ConfigError, expand, referenced_names
@@ -276,12 +276,7 @@ def _apparmor_profile(pod: core.Pod, spec: core.Container) -> core.AppArmorProfi
     """The container's profile: from its own field, else from the deprecated annotation, else the pod's."""
     if spec.securityContext.HasField("appArmorProfile"):
         return spec.securityContext.appArmorProfile
-    annotation = pod.metadata.annotations.get(APPARMOR_CONTAINER + spec.name, "")
-    if annotation.startswith("localhost/"):
-        return core.AppArmorProfile(type="Localhost", localhostProfile=annotation.removeprefix("localhost/"))
-    if type_ := {"runtime/default": "RuntimeDefault", "unconfined": "Unconfined"}.get(annotation):
-        return core.AppArmorProfile(type=type_)
-    return pod.spec.securityContext.appArmorProfile
+    return annotated_profile(pod.metadata.annotations, spec.name) or pod.spec.securityContext.appArmorProfile
 
 
 def _set_selinux_label(
