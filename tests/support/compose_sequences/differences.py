@@ -9,6 +9,7 @@ from support.compose_sequences.generator import Step
 from support.compose_sequences.runner import State
 
 IN_USE = "has active endpoints|volume is in use"
+RESOURCES = {"volume", "network is internal"}
 
 
 @dataclass
@@ -65,7 +66,7 @@ def _keeps_resources_of_dependencies(outcome: Outcome) -> bool:
     words = outcome.step.words
     is_partial_down = words[0] == "down" and words[-1] in outcome.step.file["services"]
     only_keeps = all(expected is None for _, expected in outcome.differences.values())
-    return is_partial_down and only_keeps and outcome.aspects <= {"volume", "network is internal"}
+    return is_partial_down and only_keeps and outcome.aspects <= RESOURCES
 
 
 def _keeps_aliases(outcome: Outcome) -> bool:
@@ -96,7 +97,13 @@ def _releases_changed_resource(outcome: Outcome) -> bool:
 
 
 def _skips_resources_of_dependencies(outcome: Outcome) -> bool:
-    return "--no-deps" in outcome.step.words and bool(re.search(IN_USE, outcome.expected_result.stderr))
+    only_lacks = all(actual is None for actual, _ in outcome.differences.values()) and outcome.aspects <= RESOURCES
+    return "--no-deps" in outcome.step.words and bool(only_lacks or re.search(IN_USE, outcome.expected_result.stderr))
+
+
+def _has_nothing_to_share(outcome: Outcome) -> bool:
+    match = re.search(r'service "(\w+)" has no container to share with', outcome.result.stderr)
+    return bool(match) and not any(name.startswith(f"{match[1]}-") for name, _ in outcome.expected_state)
 
 
 def _builds_dependencies(outcome: Outcome) -> bool:
@@ -109,7 +116,8 @@ DOCUMENTED: dict[str, Callable[[Outcome], bool]] = {
     "`down SERVICE` keeps the networks and volumes": _keeps_resources_of_dependencies,
     "keep their service names and aliases": _keeps_aliases,
     "shares the network namespace of one is restarted": _restarts_joined_container,
-    "`--no-deps` does not recreate": _skips_resources_of_dependencies,
+    "of a service that has no container": _has_nothing_to_share,
+    "`--no-deps` does not create or recreate": _skips_resources_of_dependencies,
     "build every missing image": _builds_dependencies,
     "starts in a network that was removed and created again": _finds_network_by_name,
     "the same edit adds it to a service or removes it from one": _releases_changed_resource,
