@@ -19,10 +19,9 @@ import socket
 import sys
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from typing import Any
 
-ARG_START, ARG_END = 45, 46
-"""Fields of /proc/PID/stat, counted from the third: where the kernel finds the command line."""
+from knarr.linux import procfs
+
 REQUEST_BYTES_MAX = 1 << 17
 
 
@@ -112,9 +111,8 @@ def _init_child(argv: Sequence[str], log: str) -> None:
 
 def _set_cmdline(argv: Sequence[str]) -> None:
     """Set the command line that other processes see to ``argv``, padded with zeros."""
-    with open("/proc/self/stat") as file:  # noqa: PTH123
-        fields: list[Any] = file.read().rpartition(") ")[2].split()
-    start, size = int(fields[ARG_START]), int(fields[ARG_END]) - int(fields[ARG_START])
+    addresses = procfs.Stat("self").command_line_addresses
+    start, size = addresses.start, len(addresses)
     cmdline = b"".join(os.fsencode(word) + b"\0" for word in argv)
     if len(cmdline) <= size:
         ctypes.memmove(start, cmdline.ljust(size, b"\0"), size)

@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from cri_runtime.cgroups.base import Join, Usage
@@ -15,6 +16,7 @@ from cri_runtime.cgroups.files import ancestors, read, read_int, subdirectory_na
 from cri_runtime.cgroups.limits import Limits
 from cri_runtime.linux.container_pids import pids_by_container, signal_all
 from knarr.clock import until_tick
+from knarr.linux import procfs
 
 WATCH_S = 1.0
 """How often memory is compared with the limits. A container can exceed its limit for that long."""
@@ -148,18 +150,18 @@ class EmulatedCgroups:
 
 def _memory(pids: list[int], file: str, prefix: str) -> int:
     """The bytes of memory of these processes that no file on disk backs, read from ``/proc/PID/FILE``."""
-    names = (f"{prefix}Anon:", f"{prefix}Shmem:")
-    lines = (line for pid in pids for line in _text(pid, file).splitlines())
-    return sum(int(line.split()[1]) << 10 for line in lines if line.startswith(names))
+    total = 0
+    for pid in pids:
+        with suppress(OSError):  # it has exited
+            sizes = procfs.sizes(pid, file)
+            total += sizes.get(f"{prefix}Anon", 0) + sizes.get(f"{prefix}Shmem", 0)
+    return total
 
 
 def _ticks(pid: int) -> int:
-    """The CPU time of a process and of the children that it has reaped: fields 14 to 17 of its stat."""
-    return sum(map(int, _text(pid, "stat").rpartition(")")[2].split()[11:15]))
-
-
-def _text(pid: int, file: str) -> str:
+    """The CPU time of a process and of the children that it has reaped; 0 if it has exited."""
     try:
-        return Path(f"/proc/{pid}/{file}").read_bytes().decode("ascii", "ignore")  # a process's name may be any bytes
+        stat = procfs.Stat(pid)
     except OSError:
-        return ""
+        return 0
+    return stat.cpu_ticks + stat.reaped_cpu_ticks

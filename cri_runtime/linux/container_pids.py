@@ -6,6 +6,8 @@ container's id in its path.
 
 import os
 
+from knarr.linux import procfs
+
 
 def pids_by_container(known: dict[tuple[str, int], str] | None = None) -> dict[str, list[int]]:
     """The pids of each container that has processes, by the container's id.
@@ -37,12 +39,11 @@ def pids_by_container(known: dict[tuple[str, int], str] | None = None) -> dict[s
 
 def _container_of(pid: int) -> str:
     try:
-        with open(f"/proc/{pid}/mountinfo", "rb") as lines:
-            root = next((line for line in lines if line.split(b" ", 5)[4] == b"/"), b"")
+        upper = next((mount.option("upperdir") for mount in procfs.mounts(pid) if mount.target == "/"), "")
     except OSError:
         return ""
-    home, is_overlay, _ = root.partition(b"/upper,workdir=")
-    return os.fsdecode(home.rpartition(b"/")[2]) if is_overlay else ""
+    home, name = os.path.split(upper)
+    return os.path.basename(home) if name == "upper" else ""
 
 
 def signal_all(container: str, number: int) -> None:

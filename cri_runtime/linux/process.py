@@ -121,12 +121,3 @@ def write(path: str, text: str) -> None:
     """Write to a kernel file, such as one in /proc, in one call. Raises OSError."""
     with Held(os.open(path, os.O_WRONLY)) as file:
         os.write(file, os.fsencode(text))
-
-
-def start_ticks(pid: int) -> int:
-    """When a process started, which distinguishes it from a later one with the same pid. Raises OSError."""
-    fd = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        return int(os.read(fd, 4096).rpartition(b")")[2].split()[19])
-    finally:
-        os.close(fd)

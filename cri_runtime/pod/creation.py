@@ -12,7 +12,6 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.linux.process import start_ticks
 from cri_runtime.pod import cdi, keep_id, lifecycle, signals, spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
@@ -27,6 +26,7 @@ from cri_runtime.shim.spec import Hook
 from cri_runtime.shim.status_file import reserve_space
 from cri_runtime.shim.supervisor import SHARED, SHM
 from knarr import stop_plan
+from knarr.linux import procfs
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
@@ -141,7 +141,7 @@ async def _create(
         document["pid"] == "target"
         and (target := runtime.container(document["target"]).record).sandbox_id != sandbox.record.id
     ):
-        document["target_process"] = target.status.pid, start_ticks(target.status.pid)
+        document["target_process"] = target.status.pid, procfs.Stat(target.status.pid).started_ticks
     # The record comes before the cgroup, so that recovery finds everything that exists.
     durable = runtime.records.create(record, functools.partial(reserve_space, str(home)))
     limits = replace(spec.limits_of(config.linux.resources), devices=spec.device_rules(config, document["devices"]))

@@ -29,6 +29,7 @@ from cri_runtime.shim.spawn import (
 from cri_runtime.shim.status_pipe import StatusPipe
 from cri_runtime.shim.streams import Output
 from cri_runtime.shim.watchdog import Watchdog
+from knarr.linux import procfs
 from knarr.linux.paths import Held, openat2
 
 TYPE_CHECKING = False
@@ -314,8 +315,7 @@ def _nested_cgroup(directory: str, pid: int) -> str:
     systemd and dockerd move into a child cgroup, and then enable controllers in the container's, which accepts no
     process afterwards. A process that joins it in between makes the enabling fail. So execs follow the first process.
     """
-    with open(f"/proc/{pid}/cgroup", "rb") as file:
-        path = os.fsdecode(file.read()).removesuffix("\n").rpartition("\n")[2]  # v2 is the last line
+    path = procfs.cgroups(pid).get("", "")
     return f"{directory}/{path.partition(f'/{os.path.basename(directory)}/')[2]}"
 
 

@@ -12,7 +12,7 @@ import signal
 import socket
 
 from cri_runtime.linux.namespace import loopback_up, unshare
-from cri_runtime.linux.process import prctl, set_name, start_ticks
+from cri_runtime.linux.process import prctl, set_name
 from cri_runtime.shim import messages, pause, termination, userns
 from cri_runtime.shim.container import Container
 from cri_runtime.shim.execs import Exec
@@ -22,7 +22,7 @@ from cri_runtime.shim.loop import Channel, Loop, close_all
 from cri_runtime.shim.pod_setup import DEFAULT_SYSCTLS, apply_settings, enter_namespace, make_shm, write_sysctl
 from cri_runtime.shim.spawn import HostNamespaces, set_size
 from cri_runtime.shim.volumes import ProcMount
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 from knarr.linux.constants import (
     CLONE_NEWIPC,
     CLONE_NEWNET,
@@ -489,7 +489,7 @@ def _open_process(pid: int, ticks: int) -> Held:
     pidfd = -1
     try:
         pidfd = compat.pidfd_open(pid)
-        if start_ticks(pid) == ticks:
+        if procfs.Stat(pid).started_ticks == ticks:
             return Held(pidfd)
     except (ProcessLookupError, FileNotFoundError):
         pass
