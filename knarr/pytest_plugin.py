@@ -30,6 +30,7 @@ __all__ = [
     "knarr_env",
     "knarr_session",
     "pytest_addoption",
+    "pytest_configure",
     "pytest_configure_node",
     "pytest_runtest_makereport",
     "pytest_terminal_summary",
@@ -63,6 +64,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="run Kubernetes' own control plane, as 'ctl up --kubernetes' does; empty for knarr's",
     )
     option("--knarr-keep-failed", action="store_true", help="keep the cluster and the namespace of a failed test")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Exempt ``PortabilityWarning`` from ``filterwarnings = error``. A filter that names it still applies."""
+    filters = config.getini("filterwarnings")
+    if "error" in filters and not any("PortabilityWarning" in entry for entry in filters):
+        config.addinivalue_line("filterwarnings", "default::knarr.PortabilityWarning")
 
 
 @pytest.fixture(scope="session")

@@ -185,6 +185,7 @@ async def _watch_apiserver(
         if dns is not None:
             await ready.wait()  # until then no name would seem to exist
             resolver = Resolver(dns.zone, watch, Upstream(dns.resolv_conf, exclude=[dns.address]))
+            resolver.on_extra_name = watch.report_name
             await watch.dns_handover.keep(lambda: serve_dns(resolver, dns.address, plane.redirects))
 
 

@@ -20,6 +20,7 @@ from control.api.networking.hostnames import most_specific
 from control.client import Client, Informer
 from control.client.events import EventRecorder
 from knarr.clock import until_tick
+from knarr.leniencies import Leniency
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
 from protos.k8s.core_v1_pb2 import Endpoints, Service
@@ -47,6 +48,7 @@ from proxy.planning.services import (
     without_silent,
 )
 from proxy.policy.enforcer import Enforcer
+from proxy.portability import PortabilityEvents
 from proxy.userspace.conflicts import Conflicts
 from proxy.userspace.dataplane import DataPlane
 from proxy.userspace.health_ports import HealthPorts
@@ -109,6 +111,8 @@ class ServiceWatch:
         self._first_connections = FirstConnections(client, node, self.slices_at)
         self._events = EventRecorder(client, "proxy", node)
         plane.on_first, plane.on_refusal = self._first_connections.note, self._report_refusal
+        self._portability = PortabilityEvents(self._events)
+        plane.on_retry = self._report_retry
         self._conflicts = Conflicts(self._events, self.service)
         plane.on_conflict = report = self._conflicts.report
         self._health_ports = HealthPorts(report)
@@ -164,6 +168,15 @@ class ServiceWatch:
             self._events.warning(
                 service, REFUSED, f"No pod accepted a connection from {client} to port {listener.port}"
             )
+
+    def _report_retry(self, listener: Listener) -> None:
+        if (service := self._services.get(f"{listener.namespace}/{listener.service}")) is not None:
+            self._portability.report(service, Leniency.CONNECTION_RETRY, f"port {listener.port}")
+
+    def report_name(self, name: str) -> None:
+        """Record an event of the DNS Service: it has resolved a name that only knarr defines."""
+        for service in self.services_at(self._dns):
+            self._portability.report(service, Leniency.DNS_NAME, name)
 
     def place(self, sites: Sequence[LocalNode], others: Collection[str]) -> None:
         """Set the nodes of this host, and the ranges of other hosts' pods. Nothing is served until they are known."""

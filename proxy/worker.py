@@ -78,6 +78,7 @@ class Worker:
       total]]}}}``.
     - unsolicited: ``{"first": address}`` reports that a backend has received its first TCP connection.
     - unsolicited: ``{"refused": id, "client"}`` reports that no backend of a listener accepted a client's connection.
+    - unsolicited: ``{"retried": id}`` reports that a backend accepted a connection after another one had failed.
     - ``{"op": "share"}``: let other processes of this program listen on the addresses of TCP listeners.
     - unsolicited: ``{"load": 0.7}`` reports every second the share of a CPU that it uses, while it is busy.
     - ``{"op": "drain", "grace_s"}``: close every listener; exit when the last connection has ended or the time is up.
@@ -89,6 +90,8 @@ class Worker:
         self.path = DataPath(self.reactor, 0)
         self.path.on_first = lambda slot: self._send({"first": slot.backend.address})
         self.path.on_refusal = self._report_refusal
+        self.path.on_retry = self._report_retry
+        self._retried: set[Listener] = set()
         self._refused: set[tuple[Listener, str]] = set()
         self.path.on_accept = LoadReporter(self.reactor, lambda share: self._send({"load": share})).begin
         self.listeners: dict[int, Listener | DatagramListener] = {}
@@ -133,6 +136,15 @@ class Worker:
         self._refused.add((listener, client))
         for key in (key for key, candidate in self.listeners.items() if candidate is listener):
             self._send({"refused": key, "client": client})
+
+    def _report_retry(self, listener: Listener) -> None:
+        if listener in self._retried:
+            return
+        if not self._retried:
+            self.reactor.call_later(REFUSALS_S, self._retried.clear)
+        self._retried.add(listener)
+        for key in (key for key, candidate in self.listeners.items() if candidate is listener):
+            self._send({"retried": key})
 
     def _new_listener(self, message: dict[str, Any]) -> Listener | DatagramListener:
         balancer = Balancer(time.monotonic, self._rng)

@@ -2,11 +2,12 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from knarr.dns import server
 from knarr.dns.upstream import PORT, Upstream
+from knarr.linux.host_access import HOST_NAMES
 from proxy.dns.records import Directory, authority, resolve, resolve_route
 from proxy.userspace.redirects import PROTOCOLS, Redirects
 from proxy.userspace.sockets import mark_for_firewall
@@ -22,10 +23,16 @@ class Resolver(server.Resolver):
     def __init__(self, zone: str, directory: Directory, upstream: Upstream) -> None:
         super().__init__(upstream, (authority(zone),))
         self.zone, self.directory = zone, directory
+        self.on_extra_name: Callable[[str], None] = lambda _: None
+        """Called with a resolved name that Kubernetes' DNS specification does not define."""
 
     def find(self, name: str, kind: int) -> server.LookupResult | None:
         """See :func:`resolve` and :func:`resolve_route`."""
-        return resolve(name, kind, self.zone, self.directory) or resolve_route(name, kind, self.directory)
+        in_cluster = resolve(name, kind, self.zone, self.directory)
+        result = in_cluster or resolve_route(name, kind, self.directory)
+        if result is not None and (in_cluster is None or name in HOST_NAMES):
+            self.on_extra_name(name)
+        return result
 
 
 async def serve(resolver: Resolver, address: str, redirects: Redirects) -> None:

@@ -89,6 +89,8 @@ class DataPlane:
         self.started = asyncio.Event()
         self.on_refusal: Callable[[Listener, str], None] | None = None
         """Called with a listener and the address of a client whose connection no backend accepted."""
+        self.on_retry: Callable[[Listener], None] = lambda _: None
+        """Called with a listener that has given a connection to another backend, because the first one failed."""
         self.on_first: Callable[[str], None] | None = None
         """Called with the address of a backend when a process makes its first TCP connection to it."""
         self.on_conflict: Report = lambda service, endpoint, cause: None
@@ -229,6 +231,10 @@ class DataPlane:
     def _on_message(self, message: dict[str, Any]) -> None:
         if "first" in message:
             return self.note_first(message["first"])
+        if "retried" in message:
+            if (retrying := self._entries.get(message["retried"])) is not None:
+                self.on_retry(retrying.listener)
+            return
         if "refused" in message:
             if (refusing := self._entries.get(message["refused"])) is not None and self.on_refusal is not None:
                 self.on_refusal(refusing.listener, message["client"])
@@ -257,6 +263,8 @@ class DataPlane:
             if (entry.listener.address, entry.listener.port) == destination:
                 message = {"op": "avoid", "id": entry.key, "address": str(backend[0]), "port": backend[1]}
                 self.workers.send_message(message)
+                if len(entry.listener.backends) > 1:
+                    self.on_retry(entry.listener)
 
     def _on_started(self) -> None:
         for entry in self._entries.values():

@@ -62,6 +62,7 @@ class DataPath:
         self.on_idle: Callable[[], None] | None = None
         self.on_first: Callable[[Slot], None] | None = None  # called when a backend receives its first connection
         self.on_refusal: Callable[[Listener, str], None] | None = None  # called when no backend accepts a client
+        self.on_retry: Callable[[Listener], None] | None = None  # called when a backend accepts after another failed
         self.on_accept: Callable[[], None] | None = None  # called when there are new connections
         self.flows = self.flows_max = 0  # UDP flows: their number and its limit
         self.datagram_listeners: set[Any] = set()  # the UDP listeners, to which the flows belong
@@ -395,6 +396,8 @@ class Connection:
         if events & (select.EPOLLERR | select.EPOLLHUP):
             return self.next_backend(upstream.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in NO_RESPONSE_ERRORS)
         self.path.cancel_connect_timeout(self)
+        if self.tried and self.path.on_retry is not None:
+            self.path.on_retry(self.listener)
         if self.slot is not None and self.slot.is_new:
             self.slot.is_new = False
             if self.path.on_first is not None:

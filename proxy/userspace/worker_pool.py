@@ -203,7 +203,7 @@ class Workers:
             if "load" in message:
                 worker.load = message["load"]
                 self._grow(tasks)
-            elif worker is self._first or "first" in message or "refused" in message:
+            elif worker is self._first or message.keys() & {"first", "refused", "retried"}:
                 self._on_message(message)
 
     def _grow(self, tasks: asyncio.TaskGroup) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 
 from control.kubelet.config.settings import Settings
@@ -15,6 +16,7 @@ from control.kubelet.logs.rotator import Rotator, RunningLog
 from control.kubelet.node.machine import Machine
 from control.kubelet.shared_state import Services
 from control.kubelet.worker import PodWorker
+from knarr.leniencies import Leniency
 from protos.k8s import core_v1_pb2 as core
 
 TRANSITION_REASONS = {
@@ -98,8 +100,14 @@ class Housekeeper:
                 if container.id not in self._linked:  # or an earlier kubelet started it
                     name = link_name(runtime.name, runtime.namespace, container.name, container.id)
                     link_log(logs, name, container.log_path)
-                yield RunningLog(container.id, container.log_path)
+                yield RunningLog(
+                    container.id, container.log_path, partial(self._report_rotation, worker, container.name)
+                )
         self._linked = linked
+
+    def _report_rotation(self, worker: PodWorker, container: str) -> None:
+        if worker.subject.pod is not None:
+            self._services.recorder.not_portable(worker.subject.pod, Leniency.ROTATED_LOG, f"container {container}")
 
     def _warn(self, reason: str, message: str) -> None:
         self._services.recorder.warning(self._node, reason, message)

@@ -25,6 +25,7 @@ class RunningLog:
 
     container_id: str
     path: str
+    on_rotated: Callable[[], None] | None = None
 
 
 class Rotator:
@@ -66,6 +67,8 @@ class Rotator:
             try:
                 if await self._renew(running_log.container_id, Path(running_log.path)):
                     log.info("rotated log", extra=fields)
+                    if running_log.on_rotated is not None:
+                        running_log.on_rotated()
             except (OSError, RuntimeCallError) as err:
                 log.warning("cannot rotate log", extra={**fields, "cause": str(err)})
 

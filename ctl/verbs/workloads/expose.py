@@ -14,6 +14,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.common.local_patch import apply_patch
 from ctl.verbs.workloads.run import override_options
+from knarr.leniencies import WARNING, Leniency
 
 
 @cluster_command()
@@ -76,6 +77,8 @@ async def expose(
     else:
         kind, object_name = one_object(words)
         obj = await client.get(kind.message, object_name, namespace=namespace if kind.namespaced else "")
+    if obj.DESCRIPTOR.name == "StatefulSet":
+        cli.echo(WARNING + Leniency.EXPOSE.describe(f"statefulset/{object_name}"), err=True)
     new_service = service(
         obj,
         name or object_name,

@@ -182,7 +182,7 @@ def test_each_index_succeeds_once() -> None:
     assert (pod.spec.hostname, pod.metadata.generateName, index_of(pod)) == ("pi-1", "pi-1-", 1)
     assert pod.metadata.labels[INDEX] == "1"
     (variable,) = pod.spec.containers[0].env
-    assert variable.valueFrom.fieldRef.fieldPath == f"metadata.annotations['{INDEX}']"
+    assert variable.valueFrom.fieldRef.fieldPath == f"metadata.labels['{INDEX}']"
     cluster.end("p1")
     assert cluster.settle().job.status.completedIndexes == "1"
     assert [index_of(cluster.pods[name]) for name in cluster.running()] == [0, 2]

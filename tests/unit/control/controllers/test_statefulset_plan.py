@@ -125,7 +125,7 @@ def test_pods_start_in_order_with_name_labels_and_hostname() -> None:
         "apps.kubernetes.io/pod-index": "5",
         HASH_LABEL: cluster.owner.status.updateRevision,
     }
-    assert (first.spec.hostname, first.spec.subdomain, first.metadata.generateName) == ("web-5", "nginx", "")
+    assert (first.spec.hostname, first.spec.subdomain, first.metadata.generateName) == ("web-5", "nginx", "web-")
     assert first.spec.volumes[0].volumeSource.persistentVolumeClaim.claimName == "www-web-5"
     assert sorted(cluster.claims) == ["www-web-5", "www-web-6", "www-web-7"]
     assert cluster.claims["www-web-5"].metadata.labels == {"app": "web"}

@@ -85,6 +85,8 @@ async def test_an_image_that_another_node_has_is_copied_from_there(policy: str) 
         return "b" if node.here else ""
 
     images = Images(cast(Runtime, node), fetch=fetch)
-    assert await pull_events(images, policy) == [("Normal", "Pulled", 'Container image "web:v1" copied from node b')]
+    pulled, warning = await pull_events(images, policy)
+    assert pulled == ("Normal", "Pulled", 'Container image "web:v1" copied from node b')
+    assert warning[:2] == ("Warning", "NotPortable")
     assert (await pull_events(images, "Always"))[0][1] == "Pulling"  # the registry may have a newer one
     assert fetched == ["web:v1"]
