@@ -6,10 +6,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ctl.lib.kustomize import schema
+from ctl.lib.kustomize import portability, schema
 from ctl.lib.kustomize.configuration import Configuration
 from ctl.lib.kustomize.files import Directory
 from ctl.lib.kustomize.generators import add_generated, add_hashes, generate
+from ctl.lib.kustomize.portability import Difference
 from ctl.lib.kustomize.references import update_references
 from ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize, Resource, Resources, as_text
 from ctl.lib.kustomize.schema import parse
@@ -100,7 +101,16 @@ def _settings(directory: Directory, is_component: bool) -> Settings:
     version = "v1alpha1" if is_component else "v1beta1"
     if settings.get("apiVersion") not in (None, "", expected := f"kustomize.config.k8s.io/{version}"):
         raise KustomizeError(f"{name}: apiVersion for {kind} should be {expected}")
+    for difference in portability.in_settings(settings):
+        difference.warn(name)
     return settings
+
+
+def _enter(directory: Directory, name: str) -> Directory:
+    child = directory.enter(name)
+    if Path(name).is_absolute() or any(path.is_relative_to(child.path) for path in child.above):
+        Difference.DIRECTORY.warn(f"{directory.path}: {name}")
+    return child
 
 
 def _accumulate(directory: Directory, settings: Settings, built: Accumulation) -> None:
@@ -118,7 +128,7 @@ def _accumulate(directory: Directory, settings: Settings, built: Accumulation) -
         kind, args = plugin["kind"].removesuffix("Generator"), {**plugin["metadata"], **plugin}
         add_generated(built.resources, generate(kind, args, {}, directory.read))
     for name in settings.get("components", ()):
-        child = directory.enter(name)
+        child = _enter(directory, name)
         _accumulate(child, _settings(child, True), built)
     apply_fields(built.resources, settings, built.configuration, directory)
     for plugin in _plugins(directory, settings.get("transformers", ()), schema.TRANSFORMERS):
@@ -132,7 +142,7 @@ def _add_resources(directory: Directory, names: Sequence[str], built: Accumulati
         if not directory.has_directory(name):
             built.resources.add(map(Resource, load(*directory.file_or_inline(name, "an inline object"))))
             continue
-        child, base = directory.enter(name), Accumulation()
+        child, base = _enter(directory, name), Accumulation()
         _accumulate(child, _settings(child, False), base)
         built.resources.add(base.resources)
         built.configuration.inherit(base.configuration)

@@ -36,7 +36,7 @@ class Directory:
 
     def has_directory(self, name: str) -> bool:
         """Whether ``name`` is a directory."""
-        return not _is_inline(name) and (self.path / name).is_dir()
+        return not is_inline(name) and (self.path / name).is_dir()
 
     def read(self, name: str) -> bytes:
         """The content of a file. Raises KustomizeError, also for a file outside the directory, because the names are
@@ -59,7 +59,7 @@ class Directory:
 
     def file_or_inline(self, entry: str, field: str) -> tuple[str, str]:
         """The name for messages and the text of an entry that is the name of a file, or is YAML itself."""
-        if _is_inline(entry):
+        if is_inline(entry):
             return f"{self.path}: {field}", entry
         return f"{self.path}/{entry}", self.read_text(entry)
 
@@ -83,5 +83,6 @@ class Directory:
         return str(paths[0]), read_text(paths[0])
 
 
-def _is_inline(entry: str) -> bool:
+def is_inline(entry: str) -> bool:
+    """Whether an entry of a list of files is YAML instead."""
     return "\n" in entry or entry.lstrip().startswith("{")

@@ -1,7 +1,7 @@
-"""Generates config maps and secrets from files and literals, and the hash in their names. Pure: the caller reads
-files."""
+"""Generates config maps and secrets from files and literals, and the hash in their names. The caller reads files."""
 
 import base64
+import codecs
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -10,6 +10,7 @@ from typing import Any
 from control.commands.output import json_text
 from ctl.lib.console.envfiles import env_lines
 from ctl.lib.console.text_files import limit_total
+from ctl.lib.kustomize.portability import Difference
 from ctl.lib.kustomize.resource import KustomizeError, Resource, Resources
 
 LINE = 70
@@ -33,6 +34,7 @@ def generate(kind: str, args: Mapping[str, Any], defaults: Mapping[str, Any], re
     data: dict[str, Any] = {"apiVersion": "v1", "kind": kind, "metadata": metadata}
     if kind == "Secret":
         data["type"] = args.get("type") or "Opaque"
+        data["data"] = {}
     for key, value in limit_total(_contents(args, read)):
         if not _KEY.fullmatch(key):
             raise KustomizeError(f"{args['name']}: {key!r} is not a valid key: use letters, digits, '-', '_' and '.'")
@@ -64,8 +66,11 @@ def _encode_base64(value: bytes) -> str:
 
 def _contents(args: Mapping[str, Any], read: Read) -> Iterator[tuple[str, bytes]]:
     for name in [*(args.get("envs") or []), *([args["env"]] if args.get("env") else [])]:
+        content = read(name)
+        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            Difference.ENCODING.warn(name)
         try:
-            lines = list(env_lines(read(name)))
+            lines = list(env_lines(content))
         except ValueError as err:
             raise KustomizeError(f"{name}: {err}") from err
         for line in lines:

@@ -1,4 +1,4 @@
-"""Applies patches of a kustomization: JSON patches, and strategic merge patches like kustomize. Pure."""
+"""Applies patches of a kustomization: JSON patches, and strategic merge patches like kustomize."""
 
 import copy
 from collections.abc import Callable, Mapping, Sequence
@@ -10,6 +10,8 @@ from control.api.codec import class_of
 from control.api.kinds import UnknownKind, by_kind
 from control.api.patching.patch import PatchError, apply_operations
 from control.api.serialization.fields import Field, fields_of
+from ctl.lib.kustomize import portability
+from ctl.lib.kustomize.portability import Difference
 from ctl.lib.kustomize.resource import Id, KustomizeError, Resource, Resources, type_of
 from ctl.lib.kustomize.selectors import select
 
@@ -90,10 +92,14 @@ def merge_into(
     name, namespace, kind = resource.name, resource.namespace, resource.type.kind
     if allowNameChange or allowKindChange:
         resource.remember()
+    differences: list[Difference] = []
+    patch = {**patch, "apiVersion": resource.data.get("apiVersion")}
     try:
-        merged = _merge(resource.data, {**patch, "apiVersion": resource.data.get("apiVersion")}, _descriptor(resource))
+        merged = _merge(resource.data, patch, _descriptor(resource), differences)
     except KustomizeError as err:
         raise KustomizeError(f"{source}: {resource.id}: {err}") from err
+    for difference in dict.fromkeys(differences):
+        difference.warn(f"{source}: {resource.id}")
     if merged is DELETED:
         return False
     resource.data = merged
@@ -116,7 +122,7 @@ def _descriptor(resource: Resource) -> Descriptor | None:
     return None if kind.custom else kind.message.DESCRIPTOR
 
 
-def _merge(old: object, patch: object, descriptor: Descriptor | None) -> Any:
+def _merge(old: object, patch: object, descriptor: Descriptor | None, differences: list[Difference]) -> Any:
     if patch is None:
         return DELETED
     if not isinstance(patch, dict):
@@ -127,13 +133,15 @@ def _merge(old: object, patch: object, descriptor: Descriptor | None) -> Any:
         raise KustomizeError(f"an object cannot replace {old!r}")
     if patch.get(DIRECTIVE) == "delete":
         return DELETED
+    if patch.get(DIRECTIVE) not in (None, "merge", "replace"):
+        differences.append(Difference.DIRECTIVE)
     result = {} if patch.get(DIRECTIVE) == "replace" else dict(old or {})
     for key, value in patch.items():
         if key == DIRECTIVE:
             continue
         field = _field(descriptor, key)
         merge: Callable[..., Any] = _merge_list if isinstance(value, list) else _merge
-        new = merge(result.get(key), value, field if isinstance(value, list) else _inner(field))
+        new = merge(result.get(key), value, field if isinstance(value, list) else _inner(field), differences)
         if new is DELETED:
             result.pop(key, None)
         else:
@@ -141,7 +149,7 @@ def _merge(old: object, patch: object, descriptor: Descriptor | None) -> Any:
     return result
 
 
-def _merge_list(old: object, patch: list[Any], field: Field | None) -> object:
+def _merge_list(old: object, patch: list[Any], field: Field | None, differences: list[Difference]) -> object:
     """Merge a list. First come the patch's elements, each merged into the old element with the same key, then the other
     old ones."""
     if old is not None and not isinstance(old, list):
@@ -159,12 +167,13 @@ def _merge_list(old: object, patch: list[Any], field: Field | None) -> object:
         raise KustomizeError(f"{field.json} must be a list of objects")
     keys = field.list_type.removeprefix("map:").split(",") if field.list_type.startswith("map:") else [field.merge_key]
     used = [key for key in keys if any(item.get(key) is not None for item in (*items, *rest))]
+    differences += portability.in_list(rest, items, field.merge_key, keys)
     first = []
     for item in items:
         at = next(
             (at for at, element in enumerate(rest) if element is not DELETED and _is_same(element, item, keys)), None
         )
-        merged = _merge(None if at is None else rest[at], item, _inner(field))
+        merged = _merge(None if at is None else rest[at], item, _inner(field), differences)
         if at is not None and len(used) > 1:  # with several keys, the old elements keep their order
             rest[at] = merged
             continue
@@ -175,8 +184,7 @@ def _merge_list(old: object, patch: list[Any], field: Field | None) -> object:
 
 
 def _is_same(one: dict[str, Any], other: dict[str, Any], keys: Sequence[str]) -> bool:
-    """Whether two elements have the same keys. A missing protocol counts as its default. kustomize itself loses a port
-    of the patch if only one of the two ports has a protocol."""
+    """Whether two elements have the same keys. A missing protocol counts as its default."""
     values = [[element.get(key) or DEFAULTS.get(key) for key in keys] for element in (one, other)]
     return values[0] == values[1] and any(values[0])
 

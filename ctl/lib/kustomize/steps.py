@@ -4,13 +4,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from control.api.codec import DecodeError, yaml_documents
-from ctl.lib.kustomize import field_specs
+from ctl.lib.kustomize import field_specs, portability
 from ctl.lib.kustomize.configuration import Configuration, merge, parse_specs
 from ctl.lib.kustomize.field_specs import FieldSpec
 from ctl.lib.kustomize.files import Directory
 from ctl.lib.kustomize.generators import add_hashes
 from ctl.lib.kustomize.images import set_images
 from ctl.lib.kustomize.patches import apply_patch
+from ctl.lib.kustomize.portability import Difference
 from ctl.lib.kustomize.replacements import replace
 from ctl.lib.kustomize.resource import KustomizeError, Resources
 from ctl.lib.kustomize.schema import REPLACEMENT, parse
@@ -87,9 +88,14 @@ def _label_specs(entry: Settings, configured: Mapping[str, Sequence[FieldSpec]])
 
 def _merge_patches(resources: Resources, patches: Sequence[str], directory: Directory) -> None:
     """Apply strategic merge patches. Each is the name of a file, or a patch itself."""
+    has_content = False
     for patch in patches:
         source, text = directory.file_or_inline(patch, "patchesStrategicMerge")
-        apply_patch(resources, {}, load(source, text), source)
+        documents = load(source, text)
+        has_content |= bool(documents)
+        apply_patch(resources, {}, documents, source)
+    if patches and not has_content:
+        Difference.EMPTY_PATCH.warn(directory.path)
 
 
 def _patch(resources: Resources, patches: Sequence[Settings], directory: Directory, remember: bool = True) -> None:
@@ -98,7 +104,10 @@ def _patch(resources: Resources, patches: Sequence[Settings], directory: Directo
         if bool(patch.get("path")) == bool(patch.get("patch")):
             raise KustomizeError(f"{source}: must specify one of patch and path")
         text = directory.read_text(patch["path"]) if patch.get("path") else patch["patch"]
-        apply_patch(resources, patch, _documents(source, text), source, remember)
+        documents = _documents(source, text)
+        apply_patch(resources, patch, documents, source, remember)
+        for difference in portability.in_patch(patch.get("target", {}), text, documents, is_6902=not remember):
+            difference.warn(source)
 
 
 def _documents(source: str, text: str) -> list[Any]:

@@ -1,10 +1,15 @@
-"""Reads the objects in a kustomization's files. Values follow YAML 1.2, in which ``yes`` is text. Pure."""
+"""Reads the objects in a kustomization's files. Values follow YAML 1.2, in which ``yes`` is text."""
 
 import re
+from functools import cached_property
 from typing import Any
+
+import yaml
 
 from control.api.codec import DecodeError
 from control.api.serialization import yaml_io
+from ctl.lib.kustomize import portability
+from ctl.lib.kustomize.portability import Difference
 from ctl.lib.kustomize.resource import KustomizeError
 
 BOOLEAN, FLOAT = "tag:yaml.org,2002:bool", "tag:yaml.org,2002:float"
@@ -12,6 +17,22 @@ BOOLEAN, FLOAT = "tag:yaml.org,2002:bool", "tag:yaml.org,2002:float"
 
 class _Loader(yaml_io.Loader):
     """The API's YAML loader, with YAML 1.2's rules for booleans and numbers."""
+
+    source = ""
+    """The name of the file, for warnings."""
+
+    @cached_property
+    def _annotations(self) -> set[yaml.Node]:
+        """The mappings of annotations, in which kustomize takes everything as text."""
+        return set()
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
+        for key, value in () if node in self._annotations else node.value:
+            if key.value == "annotations":
+                self._annotations.add(value)
+            for difference in portability.in_member(key, value):
+                difference.warn(f"{self.source}: line {key.start_mark.line + 1}")
+        return super().construct_mapping(node, deep)
 
 
 def _resolve_as_yaml_12() -> None:
@@ -30,8 +51,11 @@ _resolve_as_yaml_12()
 def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
     """The objects in a file, with lists split into their items. Raises KustomizeError for an object without kind or
     name."""
+    if re.search(r"\n--- +[^\s#]", text):
+        Difference.SEPARATOR.warn(name)
+    loader = type("Loader", (_Loader,), {"source": name})
     try:
-        documents = [_normalize(data) for data in yaml_io.load(text, _Loader)]
+        documents = [_normalize(data) for data in yaml_io.load(text, loader)]
     except DecodeError as err:
         raise KustomizeError(f"{name}: {err}") from err
     return [item for data in documents if data != {} for item in _items(name, data, is_patch)]

@@ -32,11 +32,12 @@ def write(text: str, top: Path) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_output_matches_kubectl(name: str, tmp_path: Path) -> None:
+def test_the_output_matches_kubectl(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     write(CASES[name], tmp_path)
     reference = subprocess.run([KUBECTL, "kustomize", tmp_path], capture_output=True, timeout=60, check=False)
     assert reference.returncode == 0, reference.stderr.decode()
     assert build(tmp_path) == reference.stdout.decode()
+    assert "not portable" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
