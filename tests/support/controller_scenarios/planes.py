@@ -1,0 +1,58 @@
+"""Starts the two control planes: each has a store, an API server, a scheduler and controllers."""
+
+import json
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from support.controller_scenarios.cluster import Cluster
+from support.envtest import ControlPlane
+from support.reservations import free_port
+
+GRACE_S = 36000
+"""The nodes send no heartbeats."""
+
+
+@contextmanager
+def knarr_cluster(assets: Path) -> Iterator[Cluster]:
+    """``assets`` is the directory that ``ctl envtest`` prints."""
+    commands = [
+        [sys.executable, "-m", "control", *words, f"--listen=127.0.0.1:{free_port()}"]
+        for words in (["scheduler"], ["controllers", f"--node-monitor-grace-period={GRACE_S}"])
+    ]
+    with ControlPlane(assets, KNARR_ENVTEST_CONTROLLERS="namespace,resourcequota") as plane:
+        yield from _run(plane, commands)
+
+
+@contextmanager
+def kubernetes_cluster(programs: Path, etcd: Path) -> Iterator[Cluster]:
+    """``programs`` is a directory with Kubernetes' three servers."""
+    flags = ["--leader-elect=false", "--secure-port=0", "--kube-api-qps=500"]
+    commands = [
+        [programs / "kube-scheduler", *flags],
+        [programs / "kube-controller-manager", *flags, f"--node-monitor-grace-period={GRACE_S}s"],
+    ]
+    with tempfile.TemporaryDirectory() as assets:
+        for program in (etcd, programs / "kube-apiserver"):
+            Path(assets, program.name).symlink_to(program)
+        with ControlPlane(Path(assets), "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none") as plane:
+            yield from _run(plane, commands)
+
+
+def _run(plane: ControlPlane, commands: Sequence[Sequence[str | Path]]) -> Iterator[Cluster]:
+    entries = {
+        "cluster": {"server": plane.url, "certificate-authority": plane.ca},
+        "user": {"client-certificate": plane.admin[0], "client-key": plane.admin[1]},
+        "context": {"cluster": "test", "user": "test"},
+    }
+    config = {f"{key}s": [{"name": "test", key: value}] for key, value in entries.items()}
+    kubeconfig = plane.directory / "kubeconfig"
+    kubeconfig.write_text(json.dumps(config | {"current-context": "test"}, default=str))
+    with ExitStack() as stack:
+        for command in commands:
+            process = stack.enter_context(subprocess.Popen([*command, f"--kubeconfig={kubeconfig}"]))
+            stack.callback(process.kill)
+        yield stack.enter_context(closing(Cluster(plane)))
