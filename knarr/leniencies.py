@@ -111,8 +111,9 @@ UNREPORTED = (
     "A node of `ctl up` evicts pods for disk space only below 1 GiB, and counts all page cache as available memory.",
     "After `RestartAllContainers`, `lastState` has each container's real exit code.",
     "Pods run an image of the test kit's `build` whatever their `imagePullPolicy` is.",
+    "A pod's connection that the kernel has retried is reported only if the proxy also meets the refusing backend.",
     "A Gateway reaches its backends whatever their network policies are. `ctl why` reports this for a route.",
     "Nodes and the role `view` have [more permissions](guides/security.md#differences-from-kubernetes), and envtest's"
     " [default roles need no aggregation](guides/operators.md#differences-from-kube-apiserver).",
 )
-"""Properties of the whole cluster, for which knarr cannot detect that an application depends on them."""
+"""The leniencies that cause no event. Most apply all the time, whether or not an application depends on them."""

@@ -16,10 +16,12 @@ from control.api.support.unsupported import GAPS, LIMITS, Gap
 from cri_runtime.engine.build.buildkit import support as buildkit
 from cri_runtime.engine.model import support as containers
 from cri_runtime.engine.networks import definition as networks
+from ctl.lib.kustomize.portability import Difference
 from ctl.lib.parsing import cli
 from ctl.main import ROOT
 from ctl.projects.compose import supported_keys as compose
 from ctl.projects.compose.project import RESOURCES
+from knarr.leniencies import UNREPORTED, Leniency
 
 PAGE = Path(__file__).parents[1] / "docs/compatibility.md"
 WIDTH = 120
@@ -96,6 +98,22 @@ def kubernetes_fields() -> Iterator[str]:
         `allocatedResourcesStatus`; and the messages of some events differ.
     """)
     yield table(("field", "in knarr"), ((_format_fields([name]), text) for name, text in LIMITS.items()))
+    yield from _leniencies()
+
+
+def _leniencies() -> Iterator[str]:
+    yield "## Where knarr is more lenient"
+    yield paragraph("""
+        The following works on knarr, and may fail on another cluster. When it happens, the cluster records a
+        `NotPortable` event, or `ctl` prints `Warning: not portable`.
+        [The test kit reports both](guides/testing.md#what-passes-only-on-knarr).
+    """)
+    yield "```\nkubectl get events -A --field-selector reason=NotPortable\n```"
+    yield table(("here", "elsewhere", "what to do"), (leniency.value for leniency in Leniency))
+    yield "`ctl` builds these kustomizations with the same warning. They were compared with kustomize 5.8:"
+    yield table(("kustomize", "what to do"), (difference.value for difference in Difference))
+    yield "These cause no event:"
+    yield "\n".join(f"- {text}" for text in UNREPORTED)
 
 
 def ingress_section() -> Iterator[str]:

@@ -253,16 +253,11 @@ LIMITS = {
     "core.Container.resources": (
         "a CPU request weighs only within its pod, and pods get equal shares unless they have spec.resources"
     ),
-    "core.PodSpec.nodeName": "of the pod's node selector and affinity, the kubelet checks only the operating system",
     "core.PodSpec.terminationGracePeriodSeconds": "with 0, containers may be killed without a stop signal",
     "core.PodSpec.volumes": "a missing ConfigMap or Secret shows as CreateContainerConfigError, not as FailedMount",
     "core.Probe.handler": "a command that cannot be started counts as a failure",
     "core.LifecycleHandler.httpGet": "HTTPS does not fall back to HTTP",
-    "apps.DeploymentSpec.strategy": (
-        "ReplicaSets lack the annotations max-replicas and revision-history, and stay owned if their labels change"
-    ),
-    "apps.StatefulSetSpec.updateStrategy": "a rollout also replaces outdated pods that are stuck before they are ready",
-    "batch.JobSpec.backoffLimit": "a deleted pod counts as failed, but does not delay its replacement",
+    "core.NodeSpec.unschedulable": "a cordoned node gets no taint, but tolerations of that taint apply",
     "core.PodSecurityContext.fsGroup": "the files of a local PersistentVolume keep their group",
     "core.Affinity.podAffinity": "preferred terms count only for the pod that is scheduled, not for running pods",
     "core.Affinity.podAntiAffinity": "preferred terms count only for the pod that is scheduled, not for running pods",
