@@ -5,6 +5,8 @@ import logging
 from control.kubelet.cri.runtime import RuntimeCallUnimplemented
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.actions import ResizeContainer, ResizePod
+from control.kubelet.decisions.plan import is_terminal
+from control.kubelet.decisions.resize import allocated_cpu
 from control.kubelet.decisions.state import Limits
 from control.kubelet.shared_state import PodState
 from protos.cri import runtime_pb2 as cri
@@ -46,6 +48,20 @@ async def limit_pod(subject: PodState, pod: core.Pod, sandbox_id: str, limits: L
             message = "The runtime cannot limit the pod as a whole: spec.resources.limits applies to each container"
             subject.event("Warning", "PodLimitsNotShared", message)
     subject.pod_limits = limits
+
+
+def sync_cpu_weight(subject: PodState) -> None:
+    """Give the pod the CPU weight of its request, for as long as it is active."""
+    weights, pod = subject.services.cpu_weights, subject.pod
+    if weights is None:
+        return
+    try:
+        if pod is None or is_terminal(pod):
+            weights.release(subject.uid)
+        elif subject.runtime is not None and subject.runtime.containers:
+            weights.assign(pod, allocated_cpu(pod, subject.is_resize_refused))
+    except OSError as err:
+        subject.event("Warning", "FailedCPUWeight", f"The pod's CPU request has no effect on other pods: {err}")
 
 
 def _check_usage(what: str, limits: Limits, used: int) -> None:

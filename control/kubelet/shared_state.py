@@ -8,6 +8,7 @@ from control.api import meta
 from control.client import Client
 from control.client.events import EventRecorder
 from control.kubelet.config.settings import DEFAULTS, ContainerGCPolicy
+from control.kubelet.cri.cpu_weights import CpuWeights
 from control.kubelet.cri.images import Images
 from control.kubelet.cri.runtime import Runtime
 from control.kubelet.decisions.cri_config import DNS, Node
@@ -42,6 +43,8 @@ class Services:
     devices: Devices | None = None
     """Prepares devices through DRA drivers."""
     device_plugins: DevicePlugins | None = None
+    cpu_weights: CpuWeights | None = None
+    """None if systemd manages the cgroups of pods."""
     read_dns: Callable[[], DNS] | None = None
     """Reads the node's resolver settings, which change with its networks. None: those in ``node`` stay valid."""
 

@@ -51,6 +51,7 @@ from control.kubelet.execute import Executor
 from control.kubelet.logs.paths import remove_logs
 from control.kubelet.logs.reader import last_output
 from control.kubelet.probing.probes import Prober
+from control.kubelet.resizing import sync_cpu_weight
 from control.kubelet.shared_state import PodState, Services
 from control.kubelet.storage.csi.mounter import DriverError
 from control.kubelet.storage.volumes import referenced_objects
@@ -224,6 +225,7 @@ class PodWorker:
         self._sync_probes(pod, runtime, tasks)
         refusal = self.admit_resize(pod) if pod is not None and requests_more(pod) else None
         self.subject.is_resize_refused = refusal is not None
+        sync_cpu_weight(self.subject)
         view = replace(self._view(), refusal=refusal)
         is_done = pod is not None and runtime.empty and should_discard(pod, view) and is_terminal(pod)
         if is_done and not self.disk_released.is_set() and await self._release():

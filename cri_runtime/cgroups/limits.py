@@ -7,9 +7,9 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 
+from knarr.linux.cpu_weight import SHARES_MAX, SHARES_MIN, WEIGHT_MAX, WEIGHT_MIN, pod_weight_of
+
 CPU_PERIOD_US = 100_000
-SHARES_MIN, SHARES_MAX = 2, 262_144
-WEIGHT_MIN, WEIGHT_MAX = 1, 10_000
 
 
 @dataclass(frozen=True)
@@ -64,12 +64,6 @@ def weight_of(shares: int) -> int:
         return WEIGHT_MAX
     bits = math.log2(shares)
     return math.ceil(math.pow(10, (bits * bits + 125 * bits) / 612 - 7 / 34))
-
-
-def pod_weight_of(shares: int) -> int:
-    """The cpu.weight of a pod's cgroup. As in Kubernetes' kubelet it is linear, so pods share the CPU by request."""
-    above_min = min(max(shares, SHARES_MIN), SHARES_MAX) - SHARES_MIN
-    return WEIGHT_MIN + above_min * (WEIGHT_MAX - WEIGHT_MIN) // (SHARES_MAX - SHARES_MIN)
 
 
 Writes = list[tuple[str, str, str]]

@@ -11,14 +11,13 @@ from control.api.pods.qos import RESOURCES as COMPUTE
 from control.api.pods.qos import qos_class
 from control.api.pods.resources import container_total, enforced_limits, pod_requests
 from control.kubelet.decisions.state import Limits
+from knarr.linux.cpu_weight import SHARES_MAX, SHARES_MIN
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_pb2 import Quantity
 
 CPU_PERIOD_US = 100_000
 QUOTA_MIN_US = 1_000
-SHARES_MIN = 2
-SHARES_MAX = 262_144
 OOM_GUARANTEED = -997
 OOM_BEST_EFFORT = 1000
 PODS = "kubepods"

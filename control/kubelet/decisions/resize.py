@@ -138,6 +138,15 @@ def with_actual_pod_resources(pod: core.Pod) -> core.Pod:
     return result
 
 
+def allocated_cpu(pod: core.Pod, is_resize_refused: bool) -> int:
+    """The millicores that the node has granted to the pod: its request, or the one before a refused resize."""
+    if is_resize_refused:
+        pod = meta.copy_of(with_actual_pod_resources(pod))
+        for spec in (*pod.spec.initContainers, *pod.spec.containers):
+            spec.CopyFrom(with_actual_resources(pod, spec))
+    return pod_requests(pod).get("cpu", 0)
+
+
 def _status(pod: core.Pod, name: str) -> core.ContainerStatus | None:
     reported = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     return next((status for status in reported if status.name == name), None)

@@ -1,0 +1,10 @@
+"""The ranges of cpu.shares (cgroup v1) and cpu.weight (cgroup v2), and Kubernetes' conversion between them. Pure."""
+
+SHARES_MIN, SHARES_MAX = 2, 262_144
+WEIGHT_MIN, WEIGHT_MAX = 1, 10_000
+
+
+def pod_weight_of(shares: int) -> int:
+    """The cpu.weight of a pod's cgroup. As in Kubernetes' kubelet it is linear, so pods share the CPU by request."""
+    above_min = min(max(shares, SHARES_MIN), SHARES_MAX) - SHARES_MIN
+    return WEIGHT_MIN + above_min * (WEIGHT_MAX - WEIGHT_MIN) // (SHARES_MAX - SHARES_MIN)
