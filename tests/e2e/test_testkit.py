@@ -11,6 +11,8 @@ import pytest
 from support.rootless_host import PROJECT, USER, Computer
 from support.waiting import until
 
+from knarr.leniencies import Leniency
+
 pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(400),
@@ -145,6 +147,29 @@ def test_fails(knarr):
     knarr.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec})
 """
 
+LENIENT_TEST = """
+from urllib.request import urlopen
+def pod(name, code, cpu="0", **spec):
+    container = {"name": "c", "image": "python:host", "command": ["python3", "-c", code]}
+    spec["containers"] = [container | {"resources": {"requests": {"cpu": cpu}}}]
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "web"}}, "spec": spec}
+
+def test_lenient(knarr):
+    knarr.ctl("image", "from-host", "python3", "--tag", "python:host")
+    node = knarr.get("nodes")[0]["metadata"]["name"]
+    serve = "from http.server import *; HTTPServer(('', 8000), SimpleHTTPRequestHandler).serve_forever()"
+    flood = "import time; print(('x' * 9999 + chr(10)) * 1100); time.sleep(999)"
+    knarr.apply(pod("up", serve))
+    knarr.ctl("expose", "pod/up", "--port=8000", "--type=NodePort")
+    url = knarr.url("service/up")
+    knarr.apply(pod("deaf", flood, "999", nodeName=node, priorityClassName="system-node-critical"))
+    knarr.exec("pod/up", "python3", "-c", "import socket; socket.gethostbyname('host.knarr.internal.')")
+    def are_reported(events):
+        urlopen(url).close()
+        return len({event["message"] for event in events if event["reason"] == "NotPortable"}) == 3
+    knarr.wait("events", are_reported)
+"""
+
 HANGING_TEST = """
 import pathlib, time
 def test_hangs(knarr):
@@ -217,6 +242,14 @@ def test_an_app_is_built_from_the_users_cache_and_a_failure_is_explained(project
     assert "pod/p is not ready: pod p: container c has failed (exit code 3" in error
     assert re.search(rf" why pod/p\n.*code 3.* events\n.*Scheduled.* logs p .*\nstamp {stamp}", report, re.DOTALL)
     assert not (project.home / ".kube").exists()
+
+
+def test_the_summary_names_the_leniencies_of_the_proxy_and_the_kubelet(project: Project) -> None:
+    project.write({"test_lenient.py": LENIENT_TEST})
+    output = project.run("pytest", check=False).stdout
+    assert "1 passed" in output, output
+    for leniency in (Leniency.CONNECTION_RETRY, Leniency.DNS_NAME, Leniency.CRITICAL_POD, Leniency.ROTATED_LOG):
+        assert leniency.value[0] in output, output
 
 
 @pytest.mark.long

@@ -15,6 +15,7 @@ from control.apiserver.admission.strategy import prepare_create
 from control.controllers.jobs.failure_policy import FAILURES, backoff_left
 from control.controllers.jobs.job_plan import CONTROLLER, expires_in, finished_condition, is_managed, reconcile
 from control.controllers.jobs.tracking import INDEX, TRACKING, index_of, is_tracked
+from knarr.leniencies import Leniency
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import Time
 
@@ -387,3 +388,10 @@ def test_a_finished_job_expires(ttl: dict[str, int], left: float | None, now: fl
 def test_jobs_of_other_controllers_are_left_alone() -> None:
     assert is_managed(new_job()) and is_managed(new_job(managedBy=CONTROLLER))
     assert not is_managed(new_job(managedBy="example.com/other"))
+
+
+def test_an_index_that_overtakes_a_failed_one_is_reported() -> None:
+    world = World(completionMode="Indexed", completions=2, backoffLimitPerIndex=1).settle()
+    assert not reconcile(world.job, world.pods.values(), True, NOW).leniencies
+    world.end("p0", 1)
+    assert reconcile(world.job, world.pods.values(), True, NOW).leniencies == [(Leniency.JOB_INDEX, "index 0")]

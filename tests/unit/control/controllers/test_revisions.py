@@ -72,3 +72,11 @@ def test_revisions_without_an_owner_are_adopted_by_labels() -> None:
     other.metadata.labels["app"] = "other"
     assert orphans(daemons(), [owned, orphan, other]) == [orphan]
     assert meta.is_controlled_by(owned, daemons())
+
+
+def test_a_revision_with_the_metadata_of_an_earlier_release_stays_current() -> None:
+    [stored] = revisions_after("app:1", kind="StatefulSet")
+    stored.metadata.labels["controller-revision-hash"] = stored.metadata.labels.pop("controller.kubernetes.io/hash")
+    stored.metadata.annotations.clear()
+    history = build_history(daemons(kind="StatefulSet"), [stored])
+    assert (history.present, history.stored) == (stored, True)
