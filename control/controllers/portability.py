@@ -14,6 +14,7 @@ from control.scheduler.affinity import required_fits
 from knarr.leniencies import Leniency
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import networking_v1_pb2 as networking
+from protos.k8s.storage_v1_pb2 import StorageClass
 
 POLICY_DELAY_S = 0.5
 """A policy that denies everything is often applied just before those with the exceptions."""
@@ -31,6 +32,7 @@ class PortabilityController(Controller):
         super().__init__(env)
         self.pods, self.nodes = env.informer(core.Pod), env.informer(core.Node)
         self.claims, self.namespaces = env.informer(core.PersistentVolumeClaim), env.informer(core.Namespace)
+        self.classes = env.informer(StorageClass)
         self._preassigned: set[str] = set()  # the keys of new pods that have bypassed the scheduler
         self.pods.add_index("used claims", _claim_keys)
         self.pods.add_handler(self._pod_changed)
@@ -72,7 +74,8 @@ class PortabilityController(Controller):
     def _check_claims(self, pod: core.Pod) -> Findings:
         for key in _claim_keys(pod):
             claim = self.claims.get(key)
-            if claim is None or claim.metadata.annotations.get(claims.PROVISIONER) != claims.NODE_DISK:
+            storage_class = self.classes.get(claim.spec.storageClassName) if claim is not None else None
+            if claim is None or storage_class is None or storage_class.provisioner != claims.NODE_DISK:
                 continue
             subject = f"claim {claim.metadata.name}"
             if portability.user_without_volume_access(pod):

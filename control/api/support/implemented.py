@@ -197,7 +197,7 @@ core.VolumeSource: ephemeral
 discovery.EndpointHints: forZones forNodes
 discovery.EndpointPort: name protocol port appProtocol
 discovery.EndpointSlice: addressType endpoints ports
-meta.ObjectMeta: name generateName namespace uid resourceVersion generation creationTimestamp deletionTimestamp
+meta.ObjectMeta: name namespace uid resourceVersion generation creationTimestamp deletionTimestamp
 meta.ObjectMeta: deletionGracePeriodSeconds labels annotations ownerReferences finalizers
 meta.OwnerReference: apiVersion kind name uid blockOwnerDeletion
 policy.PodDisruptionBudgetSpec: minAvailable maxUnavailable
@@ -321,6 +321,7 @@ rbac.RoleBinding: subjects roleRef
 rbac.RoleRef: kind name
 rbac.Subject: kind name namespace
 storage.StorageClass: allowVolumeExpansion
+meta.ObjectMeta: generateName
 """
 
 SHARED_RULES = """
