@@ -38,6 +38,8 @@ def choose_ids(annotations: Mapping[str, str], user: User, passwd: str, groups: 
     if not PRIVILEGES.is_confined or PRIVILEGES.has_one_id:  # with one ID, every user is the host user
         return None
     if name := annotations.get(BIND_USER):
+        if "${" in name:  # only the client knows the variable, but it has given that user the host user's ID
+            name = str(host_ids()[0])
         with suppress(InvalidConfig):  # the image lacks that user, which the first exec reports
             user = resolve(UserRequest(*name.partition(":")[::2]), passwd, groups)
     ids = user.uid, user.gid

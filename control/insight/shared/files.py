@@ -23,7 +23,7 @@ DEPENDENCY_ERRORS = {
 """The directories of installed packages, each with the errors that its absence causes without naming it."""
 FILE_NAME = re.compile(r"(\.(ya?ml|json|toml|ini|co?nf|cfg|env|xml|properties|sql|sh|py|pem|crt|key|txt)|[a-z]file)$")
 """The names that are hardly ever those of a directory."""
-ROOTLESS_OWNER = "on a rootless node, your files belong to the container's root"
+ROOTLESS_OWNER = "on a rootless node without --keep-id, your files belong to the container's root"
 KEEP_ID_STEP = ("ctl down && ctl up --keep-id", "map that user to you, in containers with bind mounts")
 
 

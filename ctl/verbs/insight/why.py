@@ -78,7 +78,7 @@ def why(
     _print(response, output_format, all_namespaces, urls)
     if may_be_container and not (words or output_format):
         found = _explain_containers(context, "", True)
-        if found is not None and found.is_problem:
+        if found is not None and (found.is_problem or found.reasons):
             cli.echo("")
             _print(found, "")
 
