@@ -5,12 +5,12 @@ Source: the API reference's "Defaults to", kubernetes/pkg/apis/*/v1/defaults.go.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from control.api.kind import Kind, load
 from control.api.kinds import by_message
+from control.api.pods.pull_policy import pull_policy
 from control.api.pods.qos import RESOURCES
 from control.api.pods.resources import HUGE_PAGES, container_total, text_of
 from control.api.serialization.fields import enum_of
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     )
     from protos.k8s.rbac_v1_pb2 import ClusterRoleBinding, RoleBinding
 
-REFERENCE = re.compile(r"(?![0-9a-f]{64}$)([\w.:\[\]-]{1,255}/)?[a-z0-9][a-z0-9._/-]{0,246}(:\w[\w.-]{0,127})?")
 GRACE_S = 30
 AFFINITY_S = 10800
 FILE_MODE = 0o644
@@ -141,15 +140,6 @@ def _default_container(container: core.Container | core.EphemeralContainerCommon
     for variable in container.env:
         if variable.valueFrom.HasField("fieldRef"):
             _set_if_empty(variable.valueFrom.fieldRef, apiVersion="v1")
-
-
-def pull_policy(image: str) -> str:
-    """Always for the tag ``latest`` or neither tag nor digest, else IfNotPresent, also for a malformed name."""
-    if "@" in image or not REFERENCE.fullmatch(image):
-        return "IfNotPresent"
-    name = image.rsplit("/", 1)[-1]
-    tag = name.partition(":")[2]
-    return "Always" if tag in ("", "latest") else "IfNotPresent"
 
 
 def _default_probe(probe: core.Probe) -> None:

@@ -105,7 +105,7 @@ def _default_optional(source: Any, name: str) -> Iterator[Change]:
 
 def _drop_data_sources(claim: Any, name: str) -> Iterator[Change]:
     spec = claim.spec
-    if not claim.metadata.namespace:  # a template of a StatefulSet
+    if claim.metadata.uid or not claim.metadata.namespace:  # an update, or a template of a StatefulSet
         return
     if spec.dataSourceRef.namespace:
         yield from _drop(spec, "dataSourceRef")

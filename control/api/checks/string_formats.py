@@ -4,11 +4,10 @@ Source: apiextensions-apiserver, validation/formats.go; kube-openapi, validation
 """
 
 import datetime
-import ipaddress
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from control.api.checks import names
 from control.api.formats import patterns, times
@@ -19,6 +18,8 @@ BASE64 = "[A-Za-z0-9+/]"
 COLOR = r"\s*(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])\s*"
 HOST_CHAR = r"[0-9\p{S}\p{L}]"
 HOSTNAME = rf"{HOST_CHAR}-?{HOST_CHAR}*|({HOST_CHAR}+(-+{HOST_CHAR}+)*\.)+\p{{L}}{{2,}}"
+ATOM = r'[^\s()<>\[\]:;@\\,."]+'
+MAILBOX = rf'({ATOM}(\.{ATOM})*|"[^"]+")@({ATOM}(\.{ATOM})*|\[.+\])'
 HOUR_NS = 3600 * 10**9
 DURATION_UNITS = {
     "ns|nano.*": 1,
@@ -70,14 +71,36 @@ def _is_hostname(text: str) -> bool:
     return len(text) <= 255 and max(map(len, text.split("."))) <= 63 and _matches(HOSTNAME)(text)
 
 
+def _is_mac(text: str) -> bool:
+    has_groups = _matches(r"\w\w(:\w\w)*|\w\w(-\w\w)*|\w{4}(\.\w{4})*")(text)
+    return has_groups and _matches("(?i)[0-9a-f]{12}|[0-9a-f]{16}|[0-9a-f]{40}")(re.sub("[-:.]", "", text))
+
+
 def _date(text: str) -> None:
     if datetime.date.fromisoformat(text).isoformat() != text:
         raise ValueError("not of the form 2006-01-02")
 
 
-def _uri(text: str) -> None:
+def parse_url(text: str) -> SplitResult:
+    """Like ``urlsplit``, but raise ValueError for what Go refuses."""
     parts = urlsplit(text)
-    if not text.startswith("/") and not (parts.scheme and (parts.netloc or parts.path)):
+    host = parts.netloc.rpartition("@")[2].rpartition("]")[2]
+    if text.startswith(" ") or " " in host or not text.isprintable():
+        raise ValueError("invalid character in URL")
+    if host.partition(":")[2].strip("0123456789"):
+        raise ValueError("invalid port after host")
+    if re.search("%(?![0-9a-fA-F]{2})", parts.path):
+        raise ValueError("invalid URL escape")
+    return parts
+
+
+def _without_zeros(text: str) -> str:
+    """An address without the leading zeros that these formats allow."""
+    return re.sub(r"(?<![^.])0{1,9}(?=\d)", "", text)
+
+
+def _uri(text: str) -> None:
+    if not parse_url(text).scheme and not text.startswith("/") and text != "*":
         raise ValueError("neither absolute nor a path")
 
 
@@ -106,22 +129,22 @@ def _is_card_number(text: str) -> bool:
 FORMATS: dict[str, Callable[[str], bool]] = {
     "bsonobjectid": _matches("[0-9a-fA-F]{24}"),
     "byte": _matches(f"({BASE64}{{4}})*{BASE64}{{2}}(==|{BASE64}=|{BASE64}{{2}})"),
-    "cidr": lambda text: not names.cidr(text),
+    "cidr": lambda text: not names.cidr(_without_zeros(text)),
     "creditcard": _is_card_number,
     "date": _parses(_date),
     "datetime": _parses(times.parse_rfc3339),
     "duration": _parses(schema_duration),
-    "email": _matches(r"(.*<)?[^@<>\s]+@[^@<>\s]+>?"),
+    "email": _matches(rf" *({MAILBOX}|.*<{MAILBOX}>) *(\(.*\))?"),
     "hexcolor": _matches("#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})"),
     "hostname": _is_hostname,
-    "ipv4": _parses(ipaddress.IPv4Address),
+    "ipv4": lambda text: "." in text and names.parse_address(_without_zeros(text)) is not None,
     "ipv6": lambda text: ":" in text and names.parse_address(text) is not None,
     "isbn": lambda text: _is_isbn10(text) or _is_isbn13(text),
     "isbn10": _is_isbn10,
     "isbn13": _is_isbn13,
     "k8slongname": lambda text: not names.dns_subdomain(text),
     "k8sshortname": lambda text: not names.dns_label(text),
-    "mac": _matches("(?i)[0-9a-f]{2}(:[0-9a-f]{2}){5,7}|[0-9a-f]{2}(-[0-9a-f]{2}){5,7}|[0-9a-f]{4}(.[0-9a-f]{4}){2,3}"),
+    "mac": _is_mac,
     "password": lambda text: True,
     "rgbcolor": _matches(rf"rgb\({COLOR},{COLOR},{COLOR}\)"),
     "ssn": _matches("[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}"),

@@ -10,7 +10,7 @@ def merge_label_keys(pod: core.Pod) -> None:
     labels, affinity = pod.metadata.labels, pod.spec.affinity
     for constraint in pod.spec.topologySpreadConstraints:
         _require(constraint, constraint.matchLabelKeys, "In", labels)
-    for rules in (affinity.podAffinity, affinity.podAntiAffinity):
+    for rules in (affinity.podAffinity, affinity.podAntiAffinity) if pod.spec.HasField("affinity") else ():
         preferred = (weighted.podAffinityTerm for weighted in rules.preferredDuringSchedulingIgnoredDuringExecution)
         for term in (*rules.requiredDuringSchedulingIgnoredDuringExecution, *preferred):
             _require(term, term.matchLabelKeys, "In", labels)

@@ -55,3 +55,6 @@ def _prune_metadata(value: JSON, path: str, dropped: list[str]) -> None:
         dropped += [f"{path}.{key}" for key in unknown]
         for key in [key for key, item in value.items() if item in (None, "", {}, [])]:
             del value[key]  # as in the metadata of any other object
+        for entries in (value.get("labels"), value.get("annotations")):
+            if isinstance(entries, dict):
+                entries.update({key: "" for key, item in entries.items() if item is None})

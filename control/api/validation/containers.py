@@ -136,7 +136,8 @@ def _validate_container(container: core.Container, path: str, pod: Pod, errors: 
     errors.one_of(f"{path}.imagePullPolicy", container.imagePullPolicy, PULL_POLICIES)
     validate_requirements(container.resources, f"{path}.resources", errors, pod.claims)
     validate_resize_policy(container.resizePolicy, pod.spec.restartPolicy, f"{path}.resizePolicy", errors)
-    validate_container_security(container.securityContext, f"{path}.securityContext", pod.has_host_users, errors)
+    if container.HasField("securityContext"):
+        validate_container_security(container.securityContext, f"{path}.securityContext", pod.has_host_users, errors)
 
 
 def validate_images(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:

@@ -102,7 +102,7 @@ def _validate_versions(definition: pb.CustomResourceDefinition, errors: FieldErr
     if len(set(version_names)) != len(version_names):
         errors.invalid(path, version_names, "must contain unique version names")
     if sum(version.storage for version in versions) != 1:
-        errors.invalid(path, version_names, "must have exactly one version marked as storage version")
+        errors.invalid(path, version_names or NULL, "must have exactly one version marked as storage version")
     for index, version in enumerate(versions):
         _validate_version(version, f"{path}[{index}]", errors)
     _validate_parts(versions, errors)

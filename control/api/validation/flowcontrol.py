@@ -145,7 +145,7 @@ def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, error
 def _validate_response(response: flowcontrol.LimitResponse, path: str, errors: FieldErrors) -> None:
     errors.enum(path, response, "type")
     if response.type == "Reject" and response.HasField("queuing"):
-        errors.forbidden(f"{path}.queuing", "must be nil if limited.limitResponse.type is not Queue")
+        errors.forbidden(f"{path}.queuing", "must be nil if limited.limitResponse.type is not Limited")
     if response.type != "Queue":
         return
     if not response.HasField("queuing"):

@@ -124,7 +124,8 @@ def validate_pod_spec(spec: core.PodSpec, path: str, errors: FieldErrors, pod: c
     validate_labels(spec.nodeSelector, f"{path}.nodeSelector", errors)
     validate_pod_security(spec, path, errors)
     validate_windows_options(spec, path, errors)
-    validate_affinity(spec.affinity, f"{path}.affinity", errors)
+    if spec.HasField("affinity"):
+        validate_affinity(spec.affinity, f"{path}.affinity", errors)
     _validate_dns(spec, f"{path}.dnsConfig", errors)
     _validate_gates(spec, path, errors)
     validate_spread(spec.topologySpreadConstraints, f"{path}.topologySpreadConstraints", errors)
@@ -277,7 +278,8 @@ def _validate_names(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     _validate_name(spec, "runtimeClassName", path, errors)
     if spec.HasField("preemptionPolicy"):
         errors.one_of(f"{path}.preemptionPolicy", spec.preemptionPolicy, PREEMPTION_POLICIES, in_order=True)
-    validate_requirements(core.ResourceRequirements(limits=spec.overhead), f"{path}.overhead", errors)
+    if spec.overhead:
+        validate_requirements(core.ResourceRequirements(limits=spec.overhead), f"{path}.overhead", errors)
     if spec.HasField("os") and not spec.os.name:
         errors.required(f"{path}.os.name")
     elif spec.HasField("os") and spec.os.name not in SYSTEMS:

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
 
 from control.api.checks import names
 from control.api.checks.field_errors import FieldErrors
+from control.api.checks.string_formats import parse_url
 from control.api.serialization.fields import enum_of
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s.admissionregistration_v1_pb2 import (
@@ -105,7 +105,7 @@ def validate_client(client: Any, path: str, errors: FieldErrors) -> None:
 def _validate_url(url: str, path: str, errors: FieldErrors) -> None:
     form = "; desired format: https://host[/path]"
     try:
-        parts = urlsplit(url)
+        parts = parse_url(url)
     except ValueError as err:
         errors.required(path, f"url must be a valid URL: {err}{form}")
         return

@@ -75,9 +75,14 @@ class AdmissionChain:
         await _edit(obj, normalizing, prepare, checking)
         return basis
 
-    def _normalize(self, request: Request, obj: ApiObject) -> None:
-        if not request.kind.custom and (request.subresource in ("", "resize") or self.disabled_gates):
-            normalize(obj, request.old, self.disabled_gates)
+    def _normalize(self, request: Request, obj: Any) -> None:
+        if request.kind.custom:
+            return
+        old: Any = request.old
+        if request.subresource in ("", "resize", "ephemeralcontainers"):
+            normalize(obj, old, self.disabled_gates)
+        elif request.subresource == "status" and self.disabled_gates:
+            normalize(obj.status, old.status, self.disabled_gates)
 
     def _run_hooks(self, hooks: tuple[tuple[str, admission.Hook], ...], request: Request, obj: ApiObject) -> None:
         name = request.name if request.old is not None else obj.metadata.name or obj.metadata.generateName

@@ -43,10 +43,6 @@ STATUS_METADATA = ("annotations", "labels", "finalizers", "ownerReferences")
 PRESERVED_METADATA = {"Deployment": "labels", "Pod": "ownerReferences"}
 """Exceptions: metadata that status updates of these kinds do not change."""
 
-ONLY_CONDITIONAL_UPDATES = (
-    *("APIService", "CSIDriver", "CSINode", "CSIStorageCapacity", "CustomResourceDefinition", "Lease"),
-    *("PodDisruptionBudget", "RuntimeClass", "VolumeAttachment"),
-)
 
 DEPLOYMENT_REVISION = "deployment.kubernetes.io/revision"
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
@@ -171,11 +167,6 @@ def _is_new_generation(kind: Kind, new: Any, old: Any) -> bool:
 def _inherited_annotations(deployment: apps.Deployment) -> dict[str, str]:
     """The annotations that the controller copies to a ReplicaSet. It sets the revision itself."""
     return {key: value for key, value in deployment.metadata.annotations.items() if key != DEPLOYMENT_REVISION}
-
-
-def requires_version(kind: Kind) -> bool:
-    """Whether a PUT must name the resourceVersion that it replaces."""
-    return bool(kind.custom) or kind.group == "admissionregistration.k8s.io" or kind.native in ONLY_CONDITIONAL_UPDATES
 
 
 def _drop_duplicate_owners(meta: ObjectMeta) -> None:

@@ -145,8 +145,16 @@ def _patch_json(obj: ApiObject, type_: str, body: JSON) -> JSON:
         message = f"{before}json: cannot unmarshal {kind_of(body)} into Go value of type map[string]interface {{}}"
         raise patch.MalformedPatch("", message)
     if type_ == "merge":
-        return patch.merge(target, body)
+        return patch.merge(target, _prune_list_items(body))
     return patch.strategic(target, body or {}, obj.DESCRIPTOR)
+
+
+def _prune_list_items(value: JSON, is_in_list: bool = False) -> JSON:
+    """A merge patch without the null members inside its lists. Kubernetes drops them, although RFC 7386 does not."""
+    if isinstance(value, dict):
+        members = ((key, item) for key, item in value.items() if item is not None or not is_in_list)
+        return {key: _prune_list_items(item, is_in_list) for key, item in members}
+    return [_prune_list_items(item, True) for item in value] if isinstance(value, list) else value
 
 
 def names_version(body: JSON) -> bool:

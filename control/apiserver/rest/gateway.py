@@ -12,7 +12,6 @@ from aiohttp import web
 from control.api import errors
 from control.api.custom.status import warnings_of
 from control.api.kind import ANSWERED, Kind
-from control.apiserver.admission.strategy import requires_version
 from control.apiserver.admission.warnings import collect_warnings
 from control.apiserver.auth.authorization import authorize, authorize_path, resolve_impersonation
 from control.apiserver.auth.revocation import require_not_revoked
@@ -45,6 +44,7 @@ from control.apiserver.rest.requests import (
 )
 from control.apiserver.rest.spdy import tunnel_to_kubelet, wants_spdy
 from control.apiserver.rest.streams import stream_channels, stream_log
+from control.apiserver.rest.verb_rules import CREATED_BY_PUT, RETURNED_WHEN_GONE, check_unversioned, requires_version
 from control.apiserver.rest.watch import Renderer, stream_events
 from control.apiserver.rest.websocket import token_of
 from control.apiserver.store.feed import DEFINITIONS
@@ -66,15 +66,6 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 READS = ("GET", "HEAD", "OPTIONS")
-RETURNED_WHEN_GONE = {
-    *("Pod", "PodTemplate", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota", "Service", "ServiceAccount"),
-    *("CSIDriver", "CSINode", "StorageClass", "VolumeAttachment", "VolumeAttributesClass"),
-    *("DeviceClass", "ResourceClaim", "ResourceClaimTemplate", "ResourceSlice"),
-}
-CREATED_BY_PUT = {
-    *("Endpoints", "Event", "Lease", "LimitRange", "RuntimeClass", "Service"),
-    *("ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"),
-}
 NOT_SERVED = {("deletecollection", "Namespace")}
 WRITE_OPTIONS = ("fieldManager", "fieldValidation")
 
@@ -340,6 +331,8 @@ class Gateway:
     async def _create(self, request: web.Request, target: Target, user: User) -> web.Response:
         body = await read_body(request, target.kind, target.kind.message)
         dry_run = is_dry_run(request.query, "CreateOptions")
+        if not dry_run:
+            check_unversioned(body.obj)
         obj = await self._registry.create(body.obj, target.namespace, user, dry_run, is_checked=True)
         return await _object_response(request, target.kind, obj, 201)
 

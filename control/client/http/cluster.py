@@ -136,6 +136,7 @@ class HttpCluster:
     ) -> pb.Object:
         """Store a new object."""
         obj = _unpack(request.object)
+        obj.metadata.ClearField("resourceVersion")  # like kubectl: the REST API would refuse it
         path = collection_path(KNOWN.by_message(obj), obj.metadata.namespace or request.namespace or "default")
         call = _write("POST", path, obj, _write_options(request), metadata)
         if isinstance(self._transport, BlockingTransport) and call.content_type == PROTOBUF:

@@ -93,6 +93,11 @@ an applied null conflicts:
   outcome:
   - 409
   - '.data.k: conflict with "one"'
+a new object has no resourceVersion:
+  requests:
+  - - POST /api/v1/~/configmaps
+    - {metadata: {name: rv, resourceVersion: '5'}}
+  outcome: [500]
 PUT creates a Lease:
   requests:
   - - PUT /apis/coordination.k8s.io/v1/~/leases/a

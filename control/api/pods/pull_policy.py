@@ -1,0 +1,14 @@
+"""The default pull policy of an image. Pure."""
+
+import re
+
+REFERENCE = re.compile(r"(?![0-9a-f]{64}$)([\w.:\[\]-]{1,255}/)?[a-z0-9][a-z0-9._/-]{0,246}(:\w[\w.-]{0,127})?")
+
+
+def pull_policy(image: str) -> str:
+    """Always for the tag ``latest`` or neither tag nor digest, else IfNotPresent, also for a malformed name."""
+    if "@" in image or not REFERENCE.fullmatch(image):
+        return "IfNotPresent"
+    name = image.rsplit("/", 1)[-1]
+    tag = name.partition(":")[2]
+    return "Always" if tag in ("", "latest") else "IfNotPresent"

@@ -1,0 +1,32 @@
+"""The rules of POST, PUT and DELETE that only the REST API has. Source: the storage of each kind in Kubernetes."""
+
+from control.api.errors import InternalError
+from control.api.kind import Kind
+from control.api.meta import ApiObject
+
+RETURNED_WHEN_GONE = {
+    *("Pod", "PodTemplate", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota", "Service", "ServiceAccount"),
+    *("CSIDriver", "CSINode", "StorageClass", "VolumeAttachment", "VolumeAttributesClass"),
+    *("DeviceClass", "ResourceClaim", "ResourceClaimTemplate", "ResourceSlice"),
+}
+"""Kinds whose deletion responds with the object instead of a Status."""
+CREATED_BY_PUT = {
+    *("Endpoints", "Event", "Lease", "LimitRange", "RuntimeClass", "Service"),
+    *("ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"),
+}
+"""Kinds for which a PUT creates an object that does not exist."""
+ONLY_CONDITIONAL_UPDATES = (
+    *("APIService", "CSIDriver", "CSINode", "CSIStorageCapacity", "CustomResourceDefinition", "Lease"),
+    *("PodDisruptionBudget", "RuntimeClass", "VolumeAttachment"),
+)
+
+
+def requires_version(kind: Kind) -> bool:
+    """Whether a PUT must name the resourceVersion that it replaces."""
+    return bool(kind.custom) or kind.group == "admissionregistration.k8s.io" or kind.native in ONLY_CONDITIONAL_UPDATES
+
+
+def check_unversioned(obj: ApiObject) -> None:
+    """Raise InternalError, as Kubernetes does, if a new object has the resourceVersion of a stored one."""
+    if obj.metadata.resourceVersion.lstrip("0").isdecimal():
+        raise InternalError("resourceVersion should not be set on objects to be created")
