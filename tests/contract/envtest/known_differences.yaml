@@ -35,4 +35,92 @@ controllers:
   reason: The annotation is the input of a latency metric of kube-proxy, which knarr's proxy lacks.
 
 # test_generated_requests.py reports "ASPECT OPERATION KIND NAME FIELD CHANGE: knarr [...], Kubernetes [...]".
-api: []
+api:
+- match: >-
+    ^causes .*, Kubernetes \['500'\]
+  reason: Kubernetes refuses some mistakes, such as an applied value of the wrong type, with an internal error.
+- match: >-
+    ^causes (merge|status) .*, Kubernetes \['patch FieldValueInvalid'\]
+  reason: For a patched value of the wrong type, knarr's cause names the field instead of quoting the whole object.
+- match: >-
+    ^causes (contest .*: knarr \['400'\], .*'409'\]|(apply|contest) .* huge: knarr \['400'\])
+  reason: knarr decodes an applied value before it looks for conflicts. Kubernetes also lets integers overflow.
+- match: >-
+    ^(verdict create .*\.(dependencies|overhead) set=\{\}|owners .*\.(deprecatedTopology|capacity) set=\{\}|owners create .*[ .](endpoints|requests|devices)( blank|\.0 removed)):
+  reason: knarr holds objects as protobuf, where an empty list or map equals an absent one.
+- match: >-
+    ^verdict \w+ Service .*nodePort set=.*: knarr \['refused'\]
+  reason: Kubernetes skips the range check of a node port in a dry run.
+- match: >-
+    ^verdict \w+ Boat skiff draft blank: knarr \['refused'\]
+  reason: knarr stores 0.0 as 0, and a multipleOf below 1 refuses integers.
+- match: >-
+    ^(object|owners) delete CustomResourceDefinition
+  reason: knarr marks a deleted CRD like any other object, and records no owner of its status.
+- match: >-
+    ^causes create Boat skiff cargo\..*, Kubernetes \['400'\]
+  reason: knarr finds a wrong type in embedded metadata during validation, not during decoding.
+- match: >-
+    ^causes (run .*: knarr \[.*\.rule FieldValue|create CustomResourceDefinition .*\.rule )
+  reason: If a faulty rule applies to a default, knarr reports the rule, and Kubernetes the default.
+- match: >-
+    ^causes apply Boat .* null: knarr \[\], Kubernetes \['<nil> FieldValueInvalid'\]
+  reason: After an applied null, knarr does not add that CEL rules were skipped.
+- match: >-
+    ^causes \w+ (Node .*podCIDRs|Service public spec\.ports|VolumeAttachment .*persistentVolumeName|PersistentVolumeClaim .*dataSourceRef|Custom.* spec\.versions doubled|ResourceClaim .*adminAccess).*: knarr \[\]
+  reason: Kubernetes reports further causes for the same mistake.
+- match: >-
+    ^causes \w+ (Pod .*(activeDeadlineSeconds|matchLabelKeys doubled)|PersistentVolumeClaim .*(dataSourceRef\.apiGroup|requests blank)|ResourceClaim .*shareID|Custom.*\.items text)
+  reason: Both refuse the mistake, but check related fields in another order.
+- match: >-
+    ^wording .*(Syntax error|reference to '(cel|jsonpatch\S+|sign)'|must be a JSON object|valid URL|map\[v1\.QualifiedName\])
+  reason: These messages come from Go's parsers.
+- match: >-
+    ^wording \w+ (Custom.*(crew\.type|crew\.minimum|preserveUnknownFields)|ResourceSlice .*perDeviceNodeSelection) 
+  reason: knarr's message is shorter.
+- match: >-
+    ^warnings .*: knarr \[\], .*(IPv6 CIDR value|driver names should be lowercase)
+  reason: knarr does not warn about upper case in ranges and driver names.
+- match: >-
+    ^fact enum .*ServiceSpec\.ipFamilies
+  reason: Kubernetes publishes the empty string, which it refuses.
+- match: >-
+    ^fact enum .*(Toleration\.operator|Device\w+\.effect)|^wording .*RestartAllContainers
+  reason: Later versions added values.
+  versions: ["1.34"]
+- match: >-
+    ^(warnings .*unrecognized format.*, Kubernetes \[\]|verdict .*crew(\.default)? huge: knarr \['refused'\])
+  reason: Later versions check the formats of numbers and of untyped schemas.
+  versions: ["1.34"]
+- match: >-
+    ^wording create .*Go struct field \S*\.([A-Z]\w+|items)\.
+  reason: Later versions of Go name embedded structs in a path.
+  versions: ["1.34"]
+- match: >-
+    ^wording .*(63 bytes.*63 characters|: failed rule: |must be greater than 0)
+  reason: Later versions reworded these messages.
+  versions: ["1.34"]
+- match: >-
+    ^\w+ apply (Boat skiff (cargo|cargo\.spec|radio)|(Pod|PodTemplate|Deployment|PersistentVolume|VolumeAttachment) \w+ \S*\.(os|os\.name|fileKeyRef|preStop|sleep|seccompProfile|securityContext|windowsOptions|hostProcess|command|csi|inlineVolumeSpec)) (null|blank|removed):
+  reason: Later versions keep a struct that server-side apply has emptied.
+  versions: ["1.34"]
+- match: >-
+    ^causes \w+ Job manual .*'spec\.template FieldValueInvalid'
+  reason: Later versions let more of a suspended Job's template change.
+  versions: ["1.34"]
+- match: >-
+    ^causes \w+ (HorizontalPodAutoscaler .*maxReplicas FieldValueRequired|StorageClass .*Forbidden|Pod .*resourceClaimName)|^verdict \w+ StorageClass dry parameters set=\{\}
+  reason: Later versions changed the causes for these fields.
+  versions: ["1.34"]
+- match: >-
+    ^(causes .*\.(driver|attacher) FieldValueInvalid|wording \w+ ResourceSlice .*: knarr \[\], .*"": a lowercase)
+  reason: Later versions report an empty driver name once, and check an attacher on updates.
+  versions: ["1.34"]
+- match: >-
+    ^causes \w+ ResourceClaim winch spec.*: knarr \[\]|^causes \w+ Resource\w+ .*(doubled:|firmware\] FieldValueRequired)|^object \w+ ResourceSlice .*devices=None
+  reason: Later versions revised the validation of devices, and omit an empty list of them.
+  versions: ["1.34"]
+- match: >-
+    ^\w+ (compile|run) \S*(distinct|slice|sortBy|reverse|range)\(
+  reason: New rules can use CEL's list extension only in later versions.
+  versions: ["1.34"]

@@ -17,6 +17,7 @@ DEFINITION = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/boats.sea.
 BOAT, POD = "/apis/sea.example/v1/boats/old", "/api/v1/namespaces/default/pods/old"
 SCALER = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers/old"
 BINDING = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings/old"
+POLICY = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/old"
 MANIFESTS = """
 - apiVersion: apiextensions.k8s.io/v1
   kind: CustomResourceDefinition
@@ -36,6 +37,7 @@ MANIFESTS = """
             crew:
               type: integer
               x-kubernetes-validations: [{rule: self < 9, messageExpression: "'too many: ' + string(self)"}]
+            oars: {type: integer, x-kubernetes-validations: [{rule: "cel.bind(n, self, n % 2 == 0)", message: odd}]}
             cargo: {type: object, x-kubernetes-embedded-resource: true, x-kubernetes-preserve-unknown-fields: true}
             log: {type: object, x-kubernetes-preserve-unknown-fields: true}
 - apiVersion: sea.example/v1
@@ -64,9 +66,16 @@ MANIFESTS = """
 - apiVersion: admissionregistration.k8s.io/v1
   kind: ValidatingAdmissionPolicyBinding
   metadata: {name: old}
-  spec: {policyName: absent, validationActions: [Audit], paramRef: {name: a/b, parameterNotFoundAction: Allow}}
+  spec: {policyName: old, validationActions: [Deny], paramRef: {name: a/b, parameterNotFoundAction: Allow}}
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: ValidatingAdmissionPolicy
+  metadata: {name: old}
+  spec:
+    matchConstraints:
+      resourceRules: [{operations: [UPDATE], apiGroups: [sea.example], apiVersions: [v1], resources: [boats]}]
+    validations: [{expression: "cel.bind(n, object.crew, n != 7)", message: unlucky}]
 """
-OBJECTS = dict(zip((DEFINITION, BOAT, POD, SCALER, BINDING), yaml.safe_load(MANIFESTS), strict=True))
+OBJECTS = dict(zip((DEFINITION, BOAT, POD, SCALER, BINDING, POLICY), yaml.safe_load(MANIFESTS), strict=True))
 
 
 def apply(plane: ControlPlane, path: str, obj: dict, manager: str = "owner") -> tuple[int, dict]:
@@ -109,6 +118,8 @@ def test_objects_of_a_release_stay_usable(upgraded: ControlPlane) -> None:
 
     boat = OBJECTS[BOAT]
     assert apply(upgraded, BOAT, boat | {"log": {"monday": {"wind": 9}}}, "rival")[0] == 409
+    assert "3: odd" in apply(upgraded, BOAT, boat | {"oars": 3})[1]["message"]
+    assert "unlucky" in apply(upgraded, BOAT, boat | {"crew": 7})[1]["message"]
     assert "too many: 10" in apply(upgraded, BOAT, boat | {"crew": 10})[1]["message"]
     assert apply(upgraded, BOAT, boat | {"crew": 3, "log": {"monday": {"wind": 5}}})[1]["log"] == {
         "monday": {"wind": 5}
