@@ -63,6 +63,11 @@ NOTES = (
         "about it: replace the pattern by a validation rule",
     ),
     Note(
+        "The API server refuses more of what Kubernetes refuses",
+        _has_cluster,
+        "stored objects keep working, but creating one again can fail: correct the field that the error names",
+    ),
+    Note(
         "Pods resolve the hosts of Ingresses",
         _has_cluster,
         "such a name now leads to the cluster's own Ingress or Gateway: give a pod that needs the public host "
