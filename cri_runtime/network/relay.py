@@ -23,6 +23,8 @@ FLOWS_MAX = 1024
 """The maximum number of UDP flows per port. Beyond that, the least recently used one is closed."""
 PAUSE_S = 0.2
 """How long to stop accepting connections after an error."""
+RETRY_S = 0.02
+"""The pause between attempts to connect to a server that is starting."""
 
 Endpoint = tuple[str, int]
 
@@ -66,10 +68,14 @@ RouteFunc = Callable[[Endpoint, Endpoint], Hop]
 class Relay:
     """A listening socket. Its connections stay open after :meth:`close`."""
 
-    def __init__(self, side: Side, protocol: int, endpoint: Endpoint, choose: RouteFunc) -> None:
-        """Listen on ``endpoint`` of ``side``. An IPv6 address must be a specific one. Raises OSError."""
+    def __init__(self, side: Side, protocol: int, endpoint: Endpoint, choose: RouteFunc, startup_s: float = 0) -> None:
+        """Listen on ``endpoint`` of ``side``. An IPv6 address must be a specific one. Raises OSError.
+
+        For the first ``startup_s`` seconds, a TCP client that has sent data waits for the server to listen.
+        """
         self._choose = choose
         self._loop = asyncio.get_running_loop()
+        self._startup_ends = self._loop.time() + startup_s
         self._flows: dict[tuple[Endpoint, Hop], tuple[socket.socket, float]] = {}  # least recently used first
         self._timer: asyncio.TimerHandle | None = None
         with ExitStack() as on_error:
@@ -115,18 +121,34 @@ class Relay:
             sockets = [closing.enter_context(near)]
             try:
                 hop = self._choose(client, near.getsockname()[:2])
-                sockets.append(remote := closing.enter_context(hop.open(IPPROTO_TCP)))
+                sockets.append(remote := closing.enter_context(await self._connect(hop, near)))
                 for sock in sockets:
                     sock.setblocking(False)
                     sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                await self._loop.sock_connect(remote, hop.server)
                 async with asyncio.TaskGroup() as both:
                     both.create_task(self._copy(near, remote))
                     both.create_task(self._copy(remote, near))
             except* OSError:
                 for sock in sockets:
                     sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+    async def _connect(self, hop: Hop, near: socket.socket) -> socket.socket:
+        """Connect to the server for the client on ``near``. Raises OSError."""
+        while True:
+            try:
+                with ExitStack() as on_error:
+                    remote = on_error.enter_context(hop.open(IPPROTO_TCP))
+                    await self._loop.sock_connect(remote, hop.server)
+                    on_error.pop_all()
+                return remote
+            except ConnectionRefusedError:
+                if self._loop.time() >= self._startup_ends:
+                    raise
+                await asyncio.sleep(RETRY_S)
+                # Without data this raises too: a silent client may be a probe, which must not take the port for open.
+                if not near.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT):
+                    raise
 
     async def _copy(self, source: socket.socket, target: socket.socket) -> None:
         while data := await self._loop.sock_recv(source, BUFFER_BYTES):

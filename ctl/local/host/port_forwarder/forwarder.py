@@ -41,6 +41,9 @@ log = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.2
 """How often to check for changes. The kernel does not report that a socket begins to listen."""
+STARTUP_S = 3.0
+"""How long requests to a new port wait for its server. A relay cannot refuse a connection that it has accepted, so a
+client that retries only after a refusal, as Testcontainers for Python does with Ryuk, would lose its request."""
 DEFAULT_ROUTE_PROBE = "192.0.2.1"
 """An address in TEST-NET-1, to which only a default route leads."""
 DUMMY_ADDRESS = "192.0.0.8"
@@ -106,7 +109,9 @@ class Relays:
         for port in desired:
             try:
                 if port not in self._open:
-                    self._open[port] = Relay(self._side, port.protocol, port[1:], partial(self._choose, port))
+                    self._open[port] = Relay(
+                        self._side, port.protocol, port[1:], partial(self._choose, port), STARTUP_S
+                    )
             except OSError as err:
                 self.refused[port] = err.strerror or str(err)
 
