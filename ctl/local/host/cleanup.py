@@ -11,10 +11,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Any
-
-from pyroute2 import IPRoute
-from pyroute2.netlink.exceptions import NetlinkError
+from typing import TYPE_CHECKING, Any
 
 from cri_runtime.cgroups.detect import NO_CGROUPS
 from ctl.local.host.ports import network_owner
@@ -28,11 +25,16 @@ from knarr.linux import procfs
 from knarr.linux.constants import MNT_DETACH, RTPROT_PODS, UMOUNT_NOFOLLOW
 from knarr.linux.mount import umount2
 
+if TYPE_CHECKING:  # 'ctl up' imports this module, but rarely uses it
+    from pyroute2 import IPRoute
+
 LOCAL_TABLE, RTPROT_PROXY = 255, 75
 
 
 def remove_routes(settings: Settings) -> None:
     """Remove the local routes of the service address ranges, and the routes and tunnels to other hosts' pods."""
+    from pyroute2 import IPRoute, NetlinkError
+
     with IPRoute() as ip:
         _remove_pod_routes(ip, settings)
         for cidr, route in _service_routes(ip, settings):
@@ -40,7 +42,9 @@ def remove_routes(settings: Settings) -> None:
                 ip.route("del", dst=cidr, **{key: route[key] for key in ("table", "type", "scope", "proto")})
 
 
-def _remove_pod_routes(ip: IPRoute, settings: Settings) -> None:
+def _remove_pod_routes(ip: "IPRoute", settings: Settings) -> None:
+    from pyroute2 import NetlinkError
+
     pods = ip_network(settings.cluster_cidr)
     for route in list(ip.get_routes(family=socket.AF_INET, proto=RTPROT_PODS)):
         cidr = f"{route.get_attr('RTA_DST')}/{route['dst_len']}"
@@ -54,7 +58,7 @@ def _remove_pod_routes(ip: IPRoute, settings: Settings) -> None:
                 ip.link("del", index=index)
 
 
-def _service_routes(ip: IPRoute, settings: Settings) -> list[tuple[str, Any]]:
+def _service_routes(ip: "IPRoute", settings: Settings) -> list[tuple[str, Any]]:
     ranges = {settings.service_cidr, settings.load_balancer_cidr}
     routes = ((f"{route.get_attr('RTA_DST')}/{route['dst_len']}", route) for route in ip.get_routes(table=LOCAL_TABLE))
     offline = f"{settings.node_ip}/32", RTPROT_PROXY  # proxy/hosts/offline.py
@@ -108,6 +112,8 @@ def _hierarchies() -> list[Path]:
 
 def leftovers(cluster: LocalCluster) -> Iterator[str]:
     """Everything that is left of this cluster, one line each."""
+    from pyroute2 import IPRoute, NetlinkError
+
     yield from (f"mount {point}" for point in mounts_below(cluster.layout))
     all_nodes = nodes(cluster.settings)
     yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(cluster.layout)))

@@ -74,9 +74,9 @@ def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     Raises LocalClusterError if one is running with different flags. If only the version of knarr differs, the running
     component is accepted.
     """
-    absent, before = [], stored_command_lines(layout)
+    absent, before, running = [], stored_command_lines(layout), processes.find_all(desired, layout)
     for component in desired:
-        process = processes.find(component, layout)
+        process = running.get(component.name)
         if process is None:
             absent.append(component)
         elif before.get(component.name) != component.argv[1:] and (changed := changed_flags(component, process)):

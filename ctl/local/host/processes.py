@@ -158,17 +158,22 @@ def _write_pid(path: Path, process: Process) -> None:
 
 
 def find(component: Component, layout: Layout) -> Process | None:
-    """The process of ``component``: from its pid file, or else by its command line, since a crash may lose the pid
-    file."""
-    process = read_pid_file(layout.pid_file(component.name))
-    if process is not None:
-        return process
-    for pid in pids():
-        if command_line(pid) == list(component.argv) and (process := identify(pid)):
+    """The process of ``component``; None if it is not running."""
+    return find_all([component], layout).get(component.name)
+
+
+def find_all(components: Sequence[Component], layout: Layout) -> dict[str, Process]:
+    """The running components by name: from their pid files, or else by their command lines, since a crash may lose a
+    pid file."""
+    found = {item.name: process for item in components if (process := read_pid_file(layout.pid_file(item.name)))}
+    missing = {tuple(item.argv): item.name for item in components if item.name not in found}
+    for pid in pids() if missing else ():
+        name = missing.get(tuple(command_line(pid)))
+        if name and name not in found and (process := identify(pid)):
+            found[name] = process
             if layout.run.is_dir():
-                _write_pid(layout.pid_file(component.name), process)
-            return process
-    return None
+                _write_pid(layout.pid_file(name), process)
+    return found
 
 
 def read_pid_file(path: Path) -> Process | None:

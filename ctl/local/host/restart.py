@@ -32,7 +32,7 @@ def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Componen
     stored.
     """
     before = stored_command_lines(layout)
-    running = {component.name: process for component in desired if (process := processes.find(component, layout))}
+    running = processes.find_all(desired, layout)
     unchanged = [
         component
         for component in desired

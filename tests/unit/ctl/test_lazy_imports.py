@@ -58,6 +58,7 @@ def modules_of(*args: str) -> set[str]:
         ("logs a", "protos.knarr.stream_pb2", "click grpc asyncio yaml ctl.lib.console.streams"),
         ("exec a ls", "grpc asyncio ctl.lib.console.streams", "click yaml"),
         ("version --client", "ctl.verbs.version", "click grpc protos.k8s yaml"),
+        ("up --help", "ctl.admin.up", "pyroute2 aiohttp"),
     ],
 )
 def test_a_command_imports_what_it_uses(words: str, used: str, unused: str) -> None:
