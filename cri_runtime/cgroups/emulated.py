@@ -32,7 +32,7 @@ class EmulatedCgroups:
         self._top = top
         self._limited = {file.parent for file in top.rglob("memory.max")}
         self._limit_added = asyncio.Event()
-        self._known: dict[tuple[str, int], str] = {}
+        self._foreign: set[tuple[str, int]] = set()
         self._seen: dict[str, list[int]] = {}
         self._seen_at = 0.0
         self._cpu_ns: dict[str, int] = {}
@@ -144,7 +144,7 @@ class EmulatedCgroups:
     def _recent(self, container: str) -> list[int]:
         """The recently seen pids of a container. One scan of /proc serves all containers measured together."""
         if time.monotonic() > self._seen_at + WATCH_S / 2:
-            self._seen, self._seen_at = pids_by_container(self._known), time.monotonic()
+            self._seen, self._seen_at = pids_by_container(self._foreign), time.monotonic()
         return self._seen.get(container, [])
 
 

@@ -9,41 +9,45 @@ import os
 from knarr.linux import procfs
 
 
-def pids_by_container(known: dict[tuple[str, int], str] | None = None) -> dict[str, list[int]]:
+def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, list[int]]:
     """The pids of each container that has processes, by the container's id.
 
-    A caller that polls passes the same dictionary as ``known`` each time. It caches the results that are final: a
-    process stays in its container, and one outside our user namespace enters none. The keys are name and inode in
-    /proc, since a reused pid gets another inode.
+    A caller that polls passes the same set as ``foreign`` each time. It caches the processes outside our user
+    namespace, by name and inode in /proc, since a reused pid gets another inode.
     """
-    known = {} if known is None else known
-    processes = {(entry.name, entry.inode()) for entry in os.scandir("/proc") if entry.name.isdigit()}
-    for process in known.keys() - processes:
-        del known[process]
-    namespaces: dict[str, list[tuple[str, int]]] = {}
-    for process in processes - known.keys():
+    processes = [(entry.name, entry.inode()) for entry in os.scandir("/proc") if entry.name.isdigit()]
+    foreign = set() if foreign is None else foreign
+    foreign.intersection_update(processes)
+    namespaces: dict[str, list[int]] = {}
+    for name, inode in processes:
         try:
-            namespaces.setdefault(os.readlink(f"/proc/{process[0]}/ns/mnt"), []).append(process)
+            if (name, inode) not in foreign:
+                namespaces.setdefault(os.readlink(f"/proc/{name}/ns/mnt"), []).append(int(name))
         except PermissionError:
-            known[process] = ""
+            foreign.add((name, inode))
         except OSError:  # the process has exited
             continue
-    for members in namespaces.values():
-        if container := next(filter(None, (_container_of(int(name)) for name, _ in members)), ""):
-            known.update(dict.fromkeys(members, container))
     containers: dict[str, list[int]] = {}
-    for pid, container in sorted((int(name), container) for (name, _), container in known.items() if container):
-        containers.setdefault(container, []).append(pid)
+    for pids in namespaces.values():
+        if container := next(filter(None, map(_container_of, pids)), ""):
+            containers.setdefault(container, []).extend(pids)
     return containers
 
 
 def _container_of(pid: int) -> str:
-    try:
-        upper = next((mount.option("upperdir") for mount in procfs.mounts(pid) if mount.target == "/"), "")
-    except OSError:
-        return ""
-    home, name = os.path.split(upper)
+    root = _root_of(pid)
+    home, name = os.path.split(root.option("upperdir") if root else "")
     return os.path.basename(home) if name == "upper" else ""
+
+
+def _root_of(pid: int) -> procfs.Mount | None:
+    """None if the process has exited, or is in a chroot. It is polled, so the other mounts are not parsed."""
+    try:
+        with open(f"/proc/{pid}/mountinfo", "rb") as lines:
+            root = next((line for line in lines if line.split(b" ", 5)[4] == b"/"), b"")
+    except OSError:
+        return None
+    return procfs.Mount(os.fsdecode(root.rstrip(b"\n"))) if root else None
 
 
 def signal_all(container: str, number: int) -> None:

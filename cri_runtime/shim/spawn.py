@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from cri_runtime.linux.namespace import clone3, setns
 from cri_runtime.shim import hooks, init, messages, reaper, userns, volumes
 from cri_runtime.shim.failures import Failure, Steps, complete_error
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
 from knarr.linux.paths import Held
 
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 SETUP_TIMEOUT_S = 10
 """How long a first process may take to reach its wait. The supervisor can do nothing else meanwhile."""
+STARVED_TIMEOUT_S = 100
+"""The same for a process that only lacks CPU time, as that of a BestEffort pod does beside busy pods."""
 POLL_INTERVAL_US = 100_000
 """How often the supervisor checks meanwhile whether another process has stopped it."""
 STOPPED = "a signal stopped the first process before its program ran"
@@ -89,7 +91,7 @@ class InitProcess:
         self.pidfd = compat.pidfd_open(child_pid)
 
     def _receive(self) -> "Message":
-        deadline = time.monotonic() + SETUP_TIMEOUT_S
+        started_at = runnable_at = time.monotonic()
         while True:
             try:
                 for message, _ in self._reader.receive():
@@ -102,7 +104,10 @@ class InitProcess:
             except BlockingIOError:
                 if was_stopped(self.pid):
                     raise Failure("begin", errno.EINTR, "", STOPPED) from None
-                if time.monotonic() > deadline:
+                now = time.monotonic()
+                if _is_runnable(self.pid) and now - started_at < STARVED_TIMEOUT_S:
+                    runnable_at = now
+                if now - runnable_at > SETUP_TIMEOUT_S:
                     text = f"the first process does nothing for {SETUP_TIMEOUT_S} s"
                     raise Failure("begin", errno.ETIMEDOUT, "", text) from None
 
@@ -227,6 +232,13 @@ def kill(pid: int, send: Callable[[int, int], None] = os.kill, number: int = sig
         send(pid, number)
     except ProcessLookupError:
         pass
+
+
+def _is_runnable(pid: int) -> bool:
+    try:
+        return procfs.Stat(pid).state == "R"
+    except OSError:
+        return False
 
 
 def was_stopped(pid: int) -> bool:

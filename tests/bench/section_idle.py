@@ -1,6 +1,5 @@
 """CPU time and wake-ups of an idle rootless cluster with ten pods and two containers."""
 
-import os
 import subprocess
 import time
 from collections import Counter
@@ -43,14 +42,13 @@ with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as tar:
 
 @dataclass(frozen=True)
 class RootlessCluster:
-    """The cluster of the user of ``computer``. With PYTHONPATH, it runs the packages in that directory."""
+    """The cluster of the user of ``computer``."""
 
     computer: Computer
 
     def ctl(self, *arguments: str, **options: object) -> str:
         """Run ``ctl`` and return its output."""
-        tree = [f"PYTHONPATH={path}"] if (path := os.environ.get("PYTHONPATH")) else []
-        return self.computer.run(*tree, "ctl", *arguments, **options).stdout
+        return self.computer.run("ctl", *arguments, **options).stdout
 
     def processes(self) -> dict[Path, str]:
         """The /proc directory and the program of each process in the cluster's user namespace."""

@@ -251,7 +251,7 @@ GAPS = (*PODS, *STORAGE, *NETWORK, *DEVICES, *CLUSTER)
 
 LIMITS = {
     "core.Container.resources": (
-        "a CPU request weighs only within its pod, and pods get equal shares unless they have spec.resources"
+        "on an external runtime with systemd's cgroup driver, a CPU request weighs only within its pod"
     ),
     "core.PodSpec.terminationGracePeriodSeconds": "with 0, containers may be killed without a stop signal",
     "core.PodSpec.volumes": "a missing ConfigMap or Secret shows as CreateContainerConfigError, not as FailedMount",

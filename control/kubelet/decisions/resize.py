@@ -143,7 +143,9 @@ def allocated_cpu(pod: core.Pod, is_resize_refused: bool) -> int:
     if is_resize_refused:
         pod = meta.copy_of(with_actual_pod_resources(pod))
         for spec in (*pod.spec.initContainers, *pod.spec.containers):
-            spec.CopyFrom(with_actual_resources(pod, spec))
+            if (status := _status(pod, spec.name)) is not None and status.HasField("resources"):
+                granted = status.allocatedResources or status.resources.requests
+                spec.resources.CopyFrom(core.ResourceRequirements(requests=granted))
     return pod_requests(pod).get("cpu", 0)
 
 

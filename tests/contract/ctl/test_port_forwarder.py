@@ -11,7 +11,7 @@ import struct
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from socket import IPPROTO_TCP as TCP
 from socket import IPPROTO_UDP as UDP
@@ -22,7 +22,7 @@ from support.waiting import until
 
 from cri_runtime.linux.namespace import setns
 from ctl.local.host.port_forwarder import start
-from ctl.local.host.port_forwarder.sockets import NetworkNamespace
+from ctl.local.host.port_forwarder.sockets import Listeners, NetworkNamespace
 from knarr.linux.host_access import FORWARDED_HOST
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 
@@ -277,3 +277,31 @@ def test_only_one_forwarder_runs_and_a_new_one_replaces_one_that_was_killed(plai
     assert (history["restarts"], history["reason"]) == (1, "was killed by signal 9 (SIGKILL)")
     server = plain.listen(plain.world, TCP, FAR, 8007)
     assert talk(plain.connect(plain.cluster, TCP, FAR, 8007), server) == ADDRESS
+
+
+@BOTH
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+def test_sockets_are_listed_only_when_due_and_a_new_port_at_the_next_poll(protocol: int, address: str) -> None:
+    with Computer() as computer, Path(f"/proc/{computer.pid}/ns/net").open() as namespace:
+        side = NetworkNamespace(lambda: setns(namespace.fileno()))
+
+        def listen(port: int) -> socket.socket:
+            server = side.open(protocol, address)
+            server.bind((address, port))
+            if protocol == TCP:
+                server.listen()
+            return server
+
+        def poll(now: float) -> list[int] | None:
+            if not listeners.may_have_changed(now):
+                return None
+            listeners.refresh(now)
+            return [port.number for port in listeners.ports.values()]
+
+        with closing(side.call(Listeners)) as listeners:
+            assert (poll(0), poll(2)) == ([], None)
+            with listen(7001):
+                assert (poll(2.2), poll(4)) == ([7001], None)
+            with listen(7002):  # the number of sockets stays the same
+                assert poll(5) == [7002]
+            assert poll(5.2) == []

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from control.api.formats.quantity import milli
 from control.kubelet.cri import cgroups
 from protos.k8s import core_v1_pb2 as core
 
@@ -53,10 +54,14 @@ async def test_the_weights_of_pods_and_classes_follow_the_requests(plane: Any, m
     await expect(plane, {fixed: 200, small: 100, large: 300, burstable: 400, spare: 0, spare.parent: 0})
     assert int((fixed.parents[1] / WEIGHT).read_text()) == (100 if IS_V2 else 1024)  # no more than a component has
 
+    async def is_resized() -> bool:
+        return (await plane.pod("small")).status.containerStatuses[0].resources.requests["cpu"].string == "200m"
+
     await resize(plane, "small", 200)
+    await plane.until(is_resized)
     await expect(plane, {small: 200, burstable: 500})
 
-    await resize(plane, "small", os.cpu_count() * 1000 - 100)  # does not fit beside the others
+    await resize(plane, "small", milli((await plane.client.list(core.Node)).items[0].status.allocatable["cpu"].string))
 
     async def is_pending() -> bool:
         return any(condition.type == "PodResizePending" for condition in (await plane.pod("small")).status.conditions)
@@ -76,7 +81,7 @@ async def test_the_weights_of_pods_and_classes_follow_the_requests(plane: Any, m
 
 def shell_of(cgroup: Path) -> int:
     """The first process of the pod's container."""
-    pids = sorted(int(pid) for file in cgroup.glob("*/cgroup.procs") for pid in file.read_text().split())
+    pids = [int(pid) for file in cgroup.glob("*/cgroup.procs") for pid in file.read_text().split()]
     return next(pid for pid in pids if Path(f"/proc/{pid}/comm").read_text() == "sh\n")
 
 

@@ -72,6 +72,12 @@ class Listeners:
         self._messages: list[list[Message]] = []
         self.ports: dict[int, Port] = {}
 
+    def close(self) -> None:
+        """Stop watching."""
+        self._kernel.close()
+        for fd in self._counters:
+            os.close(fd)
+
     def may_have_changed(self, now: float) -> bool:
         """Whether :meth:`refresh` is due. Raises OSError."""
         counts = [IN_USE.findall(os.pread(fd, 400, 0)) for fd in self._counters]

@@ -5,6 +5,7 @@ import os
 import resource
 import signal
 import socket
+import time
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,17 @@ def test_a_stalled_init_process_blocks_its_supervisor_only_until_a_timeout(
     with pytest.raises(Failure, match=text):
         process.wait_for_mounts()
     process.discard()
+
+
+def test_an_init_process_that_needs_more_cpu_time_gets_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(spawn, "SETUP_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(spawn, "STARVED_TIMEOUT_S", 1)
+    process, started_at = spawn.InitProcess(), time.monotonic()
+    process.pid = os.posix_spawn("/bin/sh", ["sh", "-c", "while :; do :; done"], {})
+    with pytest.raises(Failure, match="does nothing"):
+        process.wait_for_mounts()
+    process.discard()
+    assert time.monotonic() - started_at >= 1
 
 
 @pytest.mark.root
