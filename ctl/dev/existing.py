@@ -33,8 +33,9 @@ PART_OF = "app.kubernetes.io/part-of"
 
 
 def find_engine(context: Context, origin: Origin) -> Resources | None:
-    """The project's resources on the engine. None if that has never stored anything, so that it need not start."""
-    is_used = any((context.layout.state_dir / name).exists() for name in ("containers", "volumes", "networks"))
+    """The project's resources on the engine. None if that stores nothing, so that it need not start."""
+    directories = (context.layout.state_dir / name for name in ("containers", "volumes", "networks"))
+    is_used = any(directory.is_dir() and any(directory.iterdir()) for directory in directories)
     return Resources(connect(context), origin) if is_used else None
 
 
