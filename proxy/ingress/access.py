@@ -8,7 +8,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from proxy.ingress import passwords
-from proxy.ingress.messages import LocalResponse, header
+from proxy.ingress.headers import header
+from proxy.ingress.messages import LocalResponse
 
 VERIFIED_MAX = 1024
 

@@ -10,22 +10,21 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from proxy.ingress.certificates import server_name_of
 from proxy.ingress.exchange import Exchange
-from proxy.ingress.head_cache import REQUESTS
+from proxy.ingress.headers import RequestHeaders, extract_block
 from proxy.ingress.messages import (
     CHUNKED,
     CLOSE,
     LAST_CHUNK,
     WITHOUT_BODY,
-    Header,
     LocalResponse,
     Request,
     Response,
     can_switch,
     chunk,
+    response_head,
     serialize_local_response,
     to_origin_form,
     validate_request,
-    value_of,
     without_upgrade,
 )
 from proxy.ingress.state import Listener, ServerState
@@ -38,22 +37,21 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 REQUEST_LINE = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+) +([!-~\x80-\xff]+) +HTTP/(1\.[01])\r\n")
 LINE_START = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}(?: |\Z)")
 LINE_BREAKS = re.compile(rb"[\r\n]+")
-SUBSTITUTE_LINE = b"POST / HTTP/%b"
+SUBSTITUTE_LINE = b"POST / HTTP/"
 TOO_LARGE = LocalResponse(431, f"the request headers must not exceed {HEAD_BYTES_MAX} bytes")
 
 
 class ClientConnection(asyncio.Protocol):
     """An HTTP/1.1 connection from a client."""
 
-    transport: Any = None
-    address = ""
-    server_name = ""
-    last_active_at = 0.0
-    is_full = False
-    """Whether the write buffer to the client is full."""
-
     def __init__(self, state: ServerState, listener: Listener) -> None:
         self.state, self.listener, self.scheme = state, listener, listener.scheme
+        self.transport: Any = None
+        self.address = ""
+        self.server_name = ""
+        self.last_active_at = 0.0
+        self.is_full = False
+        """Whether the write buffer to the client is full."""
         self._parser: Any = HttpRequestParser(self)
         self._exchanges: deque[Http1Exchange] = deque()  # the first is running, the others wait for it (pipelining)
         self._reading: Http1Exchange | None = None  # the one whose request is being read; None within a head
@@ -67,7 +65,7 @@ class ClientConnection(asyncio.Protocol):
         self._request_line: re.Match[bytes] | None = None
         self._body_left = 0  # the remaining bytes of a body with a known length
         self._target = b""
-        self._headers: list[Header] = []
+        self._head = b""  # what the parser has been given of the current head
         self._is_between = True  # the parser has read all of the last request, and nothing of another
         self._is_new = True  # the first bytes determine the HTTP version
         self._preface = b""
@@ -101,10 +99,6 @@ class ClientConnection(asyncio.Protocol):
                 return self._start_http2(data)
             self._is_new = False
         self.last_active_at = self.state.clock()
-        if self._is_between and not self._exchanges and self._held is None and not self._line:
-            known = REQUESTS.find(data)
-            if known is not None:
-                return self._begin_cached(*known)
         if self._tunnel is not None:
             return self._tunnel.write(data)
         if self._held is not None:
@@ -150,20 +144,10 @@ class ClientConnection(asyncio.Protocol):
         if self._exchanges:
             self._exchanges[0].throttle_backend(False)
 
-    def _begin_cached(self, request: Request, body: bytes) -> None:
-        """Begin a request that arrived complete."""
-        exchange = Http1Exchange(self, request)
-        exchange.is_request_complete = True
-        if body:
-            exchange.body(body)
-        self._exchanges.append(exchange)
-        self._is_between = not request.is_last  # the parser would ignore what follows the last one
-        exchange.begin()
-
     # -- reading -------------------------------------------------------------------------------------------------
 
     def _read(self, data: bytes) -> None:
-        was_between, received, start = self._is_between and not self._line, data, 0
+        start = 0
         self._head_bytes = self._head_bytes + len(data) if self._reading is None else 0
         data, self._line = self._line + data, b""
         while start < len(data) and not self._is_read_closed:
@@ -171,10 +155,7 @@ class ClientConnection(asyncio.Protocol):
                 start = self._feed(data, start)
             except HttpParserError as err:
                 self._fail(LocalResponse(400, f"malformed HTTP request: {err}"))
-        reading = self._reading
-        if was_between and reading is not None and reading.is_request_complete and reading.is_valid:
-            REQUESTS.learn(received, reading.request)
-        if (self._head_bytes if reading is None else len(self._line)) > HEAD_BYTES_MAX:
+        if (self._head_bytes if self._reading is None else len(self._line)) > HEAD_BYTES_MAX:
             self._fail(TOO_LARGE)
 
     def _feed(self, data: bytes, start: int) -> int:
@@ -187,7 +168,7 @@ class ClientConnection(asyncio.Protocol):
         if self._is_between:
             self._request_line = line = REQUEST_LINE.match(data, start)
             if line is not None:
-                substitute, start = SUBSTITUTE_LINE % line[3], line.end() - len(b"\r\n")
+                substitute, start = SUBSTITUTE_LINE + line[3], line.end() - len(b"\r\n")
             elif data.find(b"\n", start) < 0 and LINE_START.match(data, start):
                 self._line = data[start:]
                 return len(data)
@@ -197,15 +178,21 @@ class ClientConnection(asyncio.Protocol):
             end = boundary.end()
         else:  # a head and a chunked body both end with an empty line
             end = blank + 4 if (blank := data.find(b"\r\n\r\n", start)) >= 0 else len(data)
+        piece = substitute + data[start:end]
+        if self._is_between:
+            self._head = piece
+        elif self._head:
+            self._head += piece
         try:
-            self._parser.feed_data(substitute + data[start:end])
+            self._parser.feed_data(piece)
         except HttpParserUpgrade as upgrade:
             end = start + upgrade.args[0] - len(substitute)
             if self._reading is not None:
                 self._held = data[end:]
                 return len(data)
             self._parser = HttpRequestParser(self)  # it stays HTTP: parse the head again, or the body is skipped
-            self._parser.feed_data(self._replayed_head)
+            self._head = self._replayed_head
+            self._parser.feed_data(self._head)
         return end
 
     def _fail(self, error: LocalResponse) -> None:
@@ -219,33 +206,31 @@ class ClientConnection(asyncio.Protocol):
 
     def on_message_begin(self) -> None:
         """Called by the parser: a new request begins."""
-        self._reading, self._target, self._headers, self._is_between = None, b"", [], False
+        self._reading, self._target, self._is_between = None, b"", False
 
     def on_url(self, target: bytes) -> None:
         """The target, or a part of it."""
         self._target += target
 
-    def on_header(self, name: bytes, value: bytes) -> None:
-        """A header. Trailers, which follow a body, are dropped."""
-        if self._reading is None:
-            self._headers.append((name, value.rstrip(b" \t"), name.lower()))
-
     def on_headers_complete(self) -> None:
         """The head is complete."""
-        parser = self._parser
-        is_modern = parser.get_http_version() == "1.1"
-        is_last = not (is_modern and parser.should_keep_alive())  # RFC 9112, 9.3: a proxy closes those of HTTP/1.0
-        method, upgrades = parser.get_method(), parser.should_upgrade()
+        parser, head, self._head = self._parser, self._head, b""
+        headers = RequestHeaders(extract_block(head, HttpRequestParser)[0])
         if self._request_line is not None:
-            method, self._target = self._request_line[1], self._request_line[2]
-        request = Request(method, self._target, self._headers, is_modern, is_last, upgrades)
-        size = len(self._target) + sum(len(name) + len(value) for name, value, _ in self._headers)
+            method, target, version = self._request_line.groups()
+        else:
+            method, target, version = parser.get_method(), self._target, parser.get_http_version().encode()
+        is_modern, upgrades = version == b"1.1", parser.should_upgrade()
+        is_last = not (is_modern and parser.should_keep_alive())  # RFC 9112, 9.3: a proxy closes those of HTTP/1.0
+        request = Request(method, target, headers, is_modern, is_last, upgrades)
+        size = len(target) + len(headers.text)
         error = TOO_LARGE if size > HEAD_BYTES_MAX else validate_request(request)
         if error is None and upgrades and not can_switch(request):
             replayed = request._replace(method=b"POST", target=b"/") if self._request_line else request
             self._replayed_head = without_upgrade(replayed)
             return
-        self._body_left = int(value_of(self._headers, b"content-length") or 0)
+        lengths = headers.control.get(b"content-length")
+        self._body_left = int(lengths[0]) if lengths else 0
         self._reading = Http1Exchange(self, to_origin_form(request), error)
         self._exchanges.append(self._reading)
 
@@ -313,19 +298,17 @@ class Http1Exchange(Exchange):
 
     client: ClientConnection
 
-    _makes_chunks = False
-
     def __init__(self, client: ClientConnection, request: Request, error: LocalResponse | None = None) -> None:
         super().__init__(client, request, error)
         self.is_last = request.is_last or error is not None
         """Whether the client's connection is closed after this exchange."""
         self._out: list[bytes] = []
+        self._makes_chunks = False
 
     @property
     def has_chunks(self) -> bool:
         """See Exchange."""
-        is_known = self.request.lines is not None  # see ``heads``
-        return not is_known and value_of(self.request.headers, b"transfer-encoding") is not None
+        return b"transfer-encoding" in self.request.headers.control
 
     def break_off(self, error: LocalResponse) -> None:
         """Abort, because the rest of the request cannot be read."""
@@ -337,17 +320,12 @@ class Http1Exchange(Exchange):
         else:
             self._fail(error)
 
-    @property
-    def is_valid(self) -> bool:
-        """Whether there is no reason to reject the request."""
-        return self._error is None
-
     # -- the response --------------------------------------------------------------------------------------------
 
     def interim(self, response: Response) -> None:
         """See Exchange."""
         if self.request.is_modern:
-            self._out.append(response.lines + b"\r\n")
+            self._out.append(response_head(response))
 
     def head(self, response: Response) -> None:
         """See Exchange. This determines how the body is delimited."""
@@ -356,7 +334,8 @@ class Http1Exchange(Exchange):
         self._makes_chunks = has_body and response.length is None and self.request.is_modern
         # A client that waited for the response before sending the body may omit it: the next bytes would be ambiguous.
         self.is_last |= not self.is_request_complete
-        self._out += (response.lines, CHUNKED * self._makes_chunks, CLOSE * self.is_last, b"\r\n")
+        framing = CHUNKED if self._makes_chunks else b""
+        self._out.append(response_head(response, framing + CLOSE if self.is_last else framing))
         self.has_response = self.request.method == b"HEAD"
 
     def data(self, data: bytes) -> None:
@@ -369,20 +348,12 @@ class Http1Exchange(Exchange):
         if self._makes_chunks:
             self._out.append(LAST_CHUNK)
 
-    def on_complete_response(self, response: Response, body: bytes) -> None:
-        """See Exchange."""
-        if not self.is_request_complete or self.is_last or self._out:
-            return super().on_complete_response(response, body)
-        self.has_head = self.has_response = True
-        self.client.transport.write(b"%b\r\n%b" % (response.lines, body))
-        return self.flush()
-
     def join(self, response: Response, rest: bytes, tunnel: asyncio.Transport) -> asyncio.Transport | None:
         """See Exchange."""
         if not self.request.upgrades or self._upstream is None:
             return super().join(response, rest, tunnel)
         self._cancel_timeout()
-        self._out += (response.lines, b"\r\n", rest)
+        self._out += (response_head(response), rest)
         self.client.join(tunnel)
         transport: asyncio.Transport = self.client.transport
         return transport

@@ -12,18 +12,8 @@ from typing import Protocol
 from proxy.ingress import paths
 from proxy.ingress.access import Access
 from proxy.ingress.filters import Filter
-from proxy.ingress.messages import (
-    HOP_BY_HOP,
-    HOST,
-    SWITCHING,
-    Header,
-    LocalResponse,
-    Request,
-    Response,
-    end_to_end,
-    prepare,
-    value_of,
-)
+from proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders, split_lines, value_of
+from proxy.ingress.messages import HOST, SWITCHING, LocalResponse, Request, Response, prepare
 from proxy.ingress.patterns import MatchTimeout
 from proxy.ingress.routes import Route, Router
 from proxy.ingress.state import Listener, ServerState
@@ -71,29 +61,28 @@ class Upstream(Protocol):
 class Exchange:
     """The client connection starts an exchange and feeds it the request body; the upstream feeds it the response."""
 
-    is_started = False
-    is_request_complete = False
-    """The request has been read completely."""
-    has_head = False
-    """The head of the response has been sent or queued to the client."""
-    has_response = False
-    _balancer: Balancer | None = None
-    _slot: Slot | None = None
-    _tried: tuple[Slot, ...] = ()
-    _upstream: Upstream | None = None
-    _connecting: asyncio.Task[None] | None = None
-    _timeout: asyncio.TimerHandle | None = None
-    _filters: Sequence[Filter] = ()
-    _name = ""
-    _is_replayable = False
-    """``_unsent`` has the whole body, so the request can be sent again."""
-
     def __init__(self, client: Client, request: Request, error: LocalResponse | None = None) -> None:
         """``error`` is the response that rejects the request, if it is invalid."""
         self.client, self.request, self._error = client, request, error
         self.outgoing = request
         """The request for the backend. ``request`` stays as the client sent it, except that its path is normalized."""
         self._unsent: list[bytes] = []  # the body not yet sent to a backend; retained while a retry is possible
+        self.is_started = False
+        self.is_request_complete = False
+        """The request has been read completely."""
+        self.has_head = False
+        """The head of the response has been sent or queued to the client."""
+        self.has_response = False
+        self._balancer: Balancer | None = None
+        self._slot: Slot | None = None
+        self._tried: tuple[Slot, ...] = ()
+        self._upstream: Upstream | None = None
+        self._connecting: asyncio.Task[None] | None = None
+        self._timeout: asyncio.TimerHandle | None = None
+        self._filters: Sequence[Filter] = ()
+        self._name = ""
+        self._is_replayable = False
+        """``_unsent`` has the whole body, so the request can be sent again."""
 
     @property
     def has_chunks(self) -> bool:
@@ -116,7 +105,7 @@ class Exchange:
 
     def _route(self, path: bytes) -> None:
         request, client = self.request, self.client
-        authority = value_of(request.headers, b"host") or b""
+        authority = request.headers.host
         if not HOST.fullmatch(authority):
             return self._refuse(LocalResponse(400, "the Host header must have the form HOST or HOST:PORT"))
         host = authority.decode(errors="replace")
@@ -172,8 +161,8 @@ class Exchange:
         authorization = value_of(self.request.headers, b"authorization")
         if authorization is None:
             return self._refuse(access.unauthorized)
-        headers = [header for header in self.outgoing.headers if header[2] != b"authorization"]
-        self.outgoing = self.outgoing._replace(headers=headers, lines=None)  # backends do not get the password
+        headers = RequestHeaders.of(header for header in self.outgoing.headers if header[2] != b"authorization")
+        self.outgoing = self.outgoing._replace(headers=headers)  # backends do not get the password
         if access.is_verified(authorization):
             return self._choose()
         self.throttle_client(not self.is_request_complete)
@@ -252,11 +241,14 @@ class Exchange:
         if not self._filters:
             return response
         upgrades = response.status == SWITCHING
+        original = split_lines(response.headers.end_to_end(upgrades))
+        headers = self._filter_headers(original)
+        if headers is original:
+            return response
         hop_by_hop = [header for header in response.headers if header[2] == b"transfer-encoding"]
         if upgrades:
             hop_by_hop.append((b"connection", b"upgrade", b"connection"))
-        headers = self._filter_headers(end_to_end(response.headers, HOP_BY_HOP, upgrades))
-        return Response(response.status, response.reason, [*headers, *hop_by_hop])
+        return Response(response.status, response.reason, ResponseHeaders.of([*headers, *hop_by_hop]))
 
     def _filter_headers(self, headers: Sequence[Header]) -> Sequence[Header]:
         for filter_ in self._filters:
@@ -278,14 +270,6 @@ class Exchange:
     def finish(self, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
         """The response is complete. ``fields``: its trailers."""
         raise NotImplementedError
-
-    def on_complete_response(self, response: Response, body: bytes) -> None:
-        """A final response that arrived complete, with a known length, to a request that is not HEAD."""
-        self.head(response)
-        if body:
-            self.data(body)
-        self.finish()
-        self.flush()
 
     def flush(self) -> None:
         """Forward what has been received; end the exchange if the response is complete."""

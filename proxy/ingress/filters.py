@@ -6,14 +6,15 @@ As in nginx's ``rewrite``, the template may have a query, or be a URL to redirec
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol
 from urllib.parse import quote, quote_from_bytes
 
 from control.api.networking.hostnames import split_host
 from knarr.linux.host_access import SHIFT, shift_port
 from proxy.ingress import paths
-from proxy.ingress.messages import Header, LocalResponse, Request, header, value_of
+from proxy.ingress.headers import Header, RequestHeaders, header, value_of
+from proxy.ingress.messages import LocalResponse, Request
 from proxy.ingress.patterns import compile_pattern
 
 UNQUOTED = "/:@!$&'()*+,;=~"
@@ -73,7 +74,7 @@ class _HeaderModifier(Filter):
         self._new = [*replaced, *added]
         self._dropped = {name.lower().encode() for name in spec.get("remove", ())} | {name for _, _, name in replaced}
 
-    def modify(self, headers: Sequence[Header]) -> list[Header]:
+    def modify(self, headers: Iterable[Header]) -> list[Header]:
         return [*(entry for entry in headers if entry[2] not in self._dropped), *self._new]
 
 
@@ -82,7 +83,7 @@ class RequestHeaderModifier(_HeaderModifier):
 
     def request(self, request: Request, origin: Origin) -> Request:
         """See Filter."""
-        return request._replace(headers=self.modify(request.headers))
+        return request._replace(headers=RequestHeaders.of(self.modify(request.headers)))
 
 
 class ResponseHeaderModifier(_HeaderModifier):
@@ -99,7 +100,7 @@ class Rewrite(Filter):
     def __init__(self, spec: Spec, path_match: Spec) -> None:
         self._path, self._path_match = spec.get("path"), path_match
         host = [{"name": "Host", "value": spec["hostname"]}] if spec.get("hostname") else []
-        self._host = _HeaderModifier({"set": host})
+        self._host = RequestHeaderModifier({"set": host}) if host else Filter()
 
     def request(self, request: Request, origin: Origin) -> Request | LocalResponse:
         """See Filter."""
@@ -110,7 +111,7 @@ class Rewrite(Filter):
             paths.refuse_dot_segments(target.partition(b"?")[0])
         except paths.InvalidPath as err:
             return LocalResponse(400, str(err))
-        return request._replace(target=target, headers=self._host.modify(request.headers))
+        return self._host.request(request._replace(target=target), origin)
 
 
 class Redirect(Filter):

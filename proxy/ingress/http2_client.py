@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 from knarr.rpc.http2.headers import RESPONSE, trailers
 from proxy.ingress.exchange import Exchange
+from proxy.ingress.headers import value_of
 from proxy.ingress.http2.fields import Head, response_block, trailers_block
 from proxy.ingress.http2.session import Session
 from proxy.ingress.http2.streams import Stream
@@ -18,7 +19,6 @@ from proxy.ingress.messages import (
     Response,
     response_fields,
     validate_request,
-    value_of,
 )
 from proxy.ingress.state import Listener, ServerState
 

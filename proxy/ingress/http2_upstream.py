@@ -6,10 +6,11 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any
 
 from knarr.rpc.http2.frames import ErrorCode, H2StreamError
+from proxy.ingress.headers import value_of
 from proxy.ingress.http2.fields import Head, request_block
 from proxy.ingress.http2.session import STREAMS_MAX, Session
 from proxy.ingress.http2.streams import Stream
-from proxy.ingress.messages import WITHOUT_BODY, Response, request_fields, value_of
+from proxy.ingress.messages import WITHOUT_BODY, Response, request_fields
 
 ATTEMPTS_MAX = 8
 """The maximum number of connection attempts that one request waits for."""
@@ -73,7 +74,7 @@ class Call:
         fields = request_fields(request, client.address, client.scheme)
         if (value_of(exchange.request.headers, b"te") or b"").lower() == b"trailers":
             fields.append((b"te", b"trailers"))
-        host = value_of(request.headers, b"host") or b""
+        host = request.headers.host
         is_end = exchange.is_request_complete and not body
         self._stream.head(request_block(request.method, self._backend.scheme, host, request.target, fields), is_end)
         for data in body:

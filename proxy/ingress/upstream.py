@@ -12,18 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from proxy.ingress.head_cache import RESPONSES
-from proxy.ingress.messages import (
-    CHUNKED,
-    LAST_CHUNK,
-    SWITCHING,
-    WITHOUT_BODY,
-    Header,
-    Response,
-    chunk,
-    request_head,
-    value_of,
-)
+from proxy.ingress.headers import ResponseHeaders, extract_block
+from proxy.ingress.messages import CHUNKED, LAST_CHUNK, SWITCHING, WITHOUT_BODY, Response, chunk, request_head
 from proxy.userspace.sockets import is_host_local, keep_alive
 
 if TYPE_CHECKING:
@@ -46,37 +36,35 @@ Address = tuple[str, int, str]
 class Upstream(asyncio.Protocol):
     """One connection to a backend. What arrives is the response of its current exchange."""
 
-    transport: Any = None
-    exchange: Any = None
-    tunnel: asyncio.Transport | None = None
-    """The client's transport, after a switch to another protocol."""
-    is_used = False
-    """It has carried a request before: the backend may be about to close it."""
-
-    _parser: Any = None
-    """Created only when the head of a response is not cached."""
-    _keeps_alive = False
-    """Whether the backend accepts another request after this one."""
-    _has_head = False
-    _ends_with_connection = False
-    _sends_chunks = False
-    _reason = b""
-    _response: Response | None = None
-
     def __init__(self, pool: "Pool", address: Address) -> None:
         self.address = address
         self._pool = pool
-        self._headers: list[Header] = []
+        self.transport: Any = None
+        self.exchange: Any = None
+        self.tunnel: asyncio.Transport | None = None
+        """The client's transport, after a switch to another protocol."""
+        self.is_used = False
+        """It has carried a request before: the backend may be about to close it."""
+        self._keeps_alive = False
+        """Whether the backend accepts another request after this one."""
+        self._has_head = False
+        self._ends_with_connection = False
+        self._sends_chunks = False
+        self._reason = b""
+        self._headers = ResponseHeaders()
+        self._head = b""  # what has been received since the start of the current head
+        self._parser: Any = HttpResponseParser(self)
+        self._parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True)  # CGI scripts end lines with LF
 
     # -- the request ---------------------------------------------------------------------------------------------
 
     def send_request(self, exchange: Any, body: Sequence[bytes]) -> None:
         """See exchange.Upstream."""
         self.exchange = exchange
-        self._parser, self._has_head, self._keeps_alive, self._ends_with_connection = None, False, False, False
+        self._has_head = self._keeps_alive = self._ends_with_connection = False
         request, client = exchange.outgoing, exchange.client
         self._sends_chunks = exchange.has_chunks
-        head = request_head(request, client.address, client.scheme, CHUNKED * self._sends_chunks)
+        head = request_head(request, client.address, client.scheme, CHUNKED if self._sends_chunks else b"")
         if self._sends_chunks:
             body = [*map(chunk, body), LAST_CHUNK * exchange.is_request_complete]
         self.transport.write(b"".join((head, *body)) if body else head)
@@ -96,7 +84,7 @@ class Upstream(asyncio.Protocol):
 
     def release(self, is_reusable: bool) -> None:
         """See exchange.Upstream. Keep the connection for the next exchange if the backend does, too."""
-        self.exchange = self._parser = None
+        self.exchange = None
         self.is_used = True
         if is_reusable and self._keeps_alive and not self.transport.is_closing():
             self.transport.resume_reading()  # a slow client may have paused it
@@ -120,23 +108,8 @@ class Upstream(asyncio.Protocol):
         if exchange is None:
             self.transport.abort()  # there was no request
             return
-        if self._parser is None:
-            end = data.find(b"\r\n\r\n") + 4
-            response = RESPONSES.get(data[:end])
-            if response is not None and response.length == len(data) - end and exchange.request.method != b"HEAD":
-                self._keeps_alive = True
-                exchange.on_complete_response(exchange.filter(response), data[end:])
-                return
-            self._parser = HttpResponseParser(self)
-            self._parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True)  # CGI scripts end lines with LF
-            self._read(data, exchange)
-            if self._keeps_alive and exchange.has_response:
-                RESPONSES.learn(data[:end], self._response, len(data) - end)
-        else:
-            self._read(data, exchange)
-        exchange.flush()
-
-    def _read(self, data: bytes, exchange: Any) -> None:
+        if not self._has_head:
+            self._head += data
         try:
             self._parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
@@ -145,10 +118,12 @@ class Upstream(asyncio.Protocol):
         except HttpParserError as err:
             self._keeps_alive = False
             exchange.on_invalid_response(f"malformed HTTP: {err}")
+        exchange.flush()
 
     def connection_lost(self, err: Exception | None) -> None:
         """See asyncio.Protocol."""
         self._pool.forget(self)
+        self._parser = None  # break the reference cycle, so that no garbage collection is needed
         if self.tunnel is not None:
             self.tunnel.close()
         elif self.exchange is not None:
@@ -168,36 +143,34 @@ class Upstream(asyncio.Protocol):
 
     def on_message_begin(self) -> None:
         """A response begins: interim, final, or unexpected. After an unexpected one the connection is not reused."""
-        self._reason, self._headers, self._keeps_alive = b"", [], False
+        self._reason, self._keeps_alive = b"", False
 
     def on_status(self, reason: bytes) -> None:
         """The reason phrase, or a part of it."""
         self._reason += reason
 
-    def on_header(self, name: bytes, value: bytes) -> None:
-        """A header. Trailers, which follow a body, are dropped."""
-        if not self._has_head:
-            self._headers.append((name, value.rstrip(b" \t"), name.lower()))
-
     def on_headers_complete(self) -> None:
         """The head is complete; the final one determines how the body is delimited."""
         exchange, status = self.exchange, self._parser.get_status_code()
-        if exchange.has_response or status == SWITCHING:  # see ``_read``
+        if exchange.has_response:
             return
-        announced = value_of(self._headers, b"content-length") or b"0"
-        is_chunked = value_of(self._headers, b"transfer-encoding") is not None
+        block, end = extract_block(self._head, HttpResponseParser)
+        self._head = self._head[end:] if status < 200 else b""  # another head follows an interim one
+        headers = self._headers = ResponseHeaders(block)
+        if status == SWITCHING:  # see ``data_received``
+            return
+        lengths, is_chunked = headers.control.get(b"content-length"), b"transfer-encoding" in headers.control
         if status == NO_CONTENT:  # HTTP/2 clients reject it if it has a length
-            self._headers = [
-                entry for entry in self._headers if entry[2] not in (b"content-length", b"transfer-encoding")
-            ]
-        response = self._response = Response(status, self._reason, self._headers)
+            framing = (b"content-length", b"transfer-encoding")
+            headers = ResponseHeaders.of(entry for entry in headers if entry[2] not in framing)
+        response = Response(status, self._reason, headers)
         if status < 200:
             exchange.interim(response)
             return
         self._has_head = True
         has_body = status not in WITHOUT_BODY and exchange.request.method != b"HEAD"
         # A faulty backend may send a declared body even where none is allowed, which would corrupt the next response.
-        may_send_more = not has_body and (is_chunked or announced.strip() != b"0")
+        may_send_more = not has_body and (is_chunked or lengths not in (None, [b"0"]))
         self._keeps_alive = self._parser.should_keep_alive() and not may_send_more
         self._ends_with_connection = has_body and not is_chunked and response.length is None
         exchange.head(exchange.filter(response))
@@ -206,8 +179,10 @@ class Upstream(asyncio.Protocol):
         """A part of the response's body."""
         if self.exchange.has_response:  # a response to HEAD has none
             self._keeps_alive = False
-        else:
+        elif self._has_head:
             self.exchange.data(data)
+        else:  # it would be taken for the next head
+            raise HttpParserError("an interim response has a body")
 
     def on_message_complete(self) -> None:
         """The response, or an interim one, is complete."""

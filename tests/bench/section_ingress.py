@@ -5,9 +5,24 @@ from pathlib import Path
 
 from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, pss_mib, version, wait_until
 from bench.report import Row, Section, median, number
-from bench.section_proxy import NGINX, wrk
+from bench.section_proxy import wrk
 
 NAME = "ingress"
+
+# Like an app, the backend gives each response its own headers and length.
+NGINX = """daemon off; pid {dir}/nginx.pid; error_log /dev/null; worker_processes 1;
+events {{ worker_connections 8192; }}
+http {{ access_log off; keepalive_requests 1000000000;
+  map $uri $cookie {{ ~^/products/ "seen=$msec; Path=/; HttpOnly; SameSite=Lax"; }}
+  server {{ listen 127.0.0.1:8080 backlog=8192;
+    add_header ETag '"$connection-$connection_requests"';
+    add_header X-Request-Id $msec-$connection-$connection_requests;
+    add_header Cache-Control "private, max-age=0";
+    add_header Vary Accept-Encoding;
+    add_header Set-Cookie $cookie;
+    return 200 "$request_uri {body}"; }} }}
+"""
+BODY = "x" * 1000
 
 HAPROXY = """global
   maxconn 8000
@@ -46,11 +61,12 @@ uvloop.run(serve(theirs))
 """
 
 PORTS = {"ours": 8081, "peer": 8082, "direct": 8080}
-HOST = ["-H", "Host: web.test"]
+BROWSERS = ["-H", "Host: web.test", "-s", str(Path(__file__).with_name("browsers.lua"))]
 
 # (measure, wrk's flags)
 LOADS = [
     ("keep-alive requests, 64 connections", ["-c64"]),
+    ("keep-alive POST requests, 64 connections", ["-c64", "-H", "X-Method: POST"]),
     ("new connections, one request each, 64 at a time", ["-c64", "-H", "Connection: close"]),
 ]
 
@@ -61,7 +77,8 @@ def run(rounds: int, seconds: float) -> Section:
     need("nginx", "haproxy", "wrk", "unshare", "nsenter", "ip")
     facts = (
         "One network namespace; nginx (one worker) behind both servers, wrk (one thread) in front. Requests are "
-        "routed by host and path; haproxy runs one thread in http mode."
+        "routed by host and path; haproxy runs one thread in http mode. Requests have a browser's 11 to 14 headers "
+        "and differ in path, cookies and referrer; responses have 1 kB and 9 or 10 headers, which differ too."
     )
     section = Section(NAME, "Ingress", facts=facts)
     with folder() as path, network_namespace() as inside:
@@ -70,7 +87,7 @@ def run(rounds: int, seconds: float) -> Section:
 
 
 def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list[Row]:
-    (path / "nginx.conf").write_text(NGINX.format(dir=path))
+    (path / "nginx.conf").write_text(NGINX.format(dir=path, body=BODY))
     (path / "haproxy.cfg").write_text(HAPROXY)
     path.chmod(0o755)  # nginx's worker drops root
     log = path / "log"
@@ -100,4 +117,4 @@ def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list
 
 
 def _load(inside: list[str], who: str, flags: list[str], seconds: float) -> dict[str, float]:
-    return wrk(inside, f"127.0.0.1:{PORTS[who]}", [*flags, *HOST], "/", seconds)
+    return wrk(inside, f"127.0.0.1:{PORTS[who]}", [*flags, *BROWSERS], "/", seconds)

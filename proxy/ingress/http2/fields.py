@@ -10,7 +10,8 @@ from http import HTTPStatus
 
 from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 from knarr.rpc.http2.headers import literal
-from proxy.ingress.messages import Header, Request, Response
+from proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders
+from proxy.ingress.messages import Request, Response
 
 Fields = tuple[tuple[bytes, bytes], ...]
 """Names in lower case, and values."""
@@ -41,7 +42,7 @@ def interpret(fields: list[tuple[bytes, bytes]]) -> Head:
         return _request(pseudo, regular)
     if len(pseudo) > 1 or len(status) != 3 or not status.isdigit():
         raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed status")
-    return Response(int(status), _phrase(int(status)), _headers(regular))
+    return Response(int(status), _phrase(int(status)), ResponseHeaders.of(_headers(regular)))
 
 
 def _is_allowed(name: bytes, value: bytes) -> bool:
@@ -72,7 +73,7 @@ def _request(pseudo: dict[bytes, bytes], regular: list[tuple[bytes, bytes]]) -> 
     ]
     headers += [(b"cookie", cookies)] if cookies else []
     headers += [(b"content-length", lengths[0])] if lengths else []
-    return Request(method, target, _headers(headers))
+    return Request(method, target, RequestHeaders.of(_headers(headers)))
 
 
 def _headers(fields: Iterable[tuple[bytes, bytes]]) -> list[Header]:

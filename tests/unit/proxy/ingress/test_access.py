@@ -69,7 +69,7 @@ def test_password_hashes_are_verified(hashed: str) -> None:
 
 
 async def test_basic_authentication(get: Callable[..., Any]) -> None:
-    for _ in range(4):  # also once the credentials and the request's head are cached
+    for _ in range(4):  # also once the credentials are cached
         assert await get(BASIC, "ann:sesame") == (200, "body")
         for login in ("", "ann:wrong", "bob:sesame", "ann"):
             assert await get(BASIC, login) == (401, 'Basic realm="Staff"')

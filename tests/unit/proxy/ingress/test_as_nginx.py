@@ -15,7 +15,8 @@ from support.routing import http_plan, route
 
 from control.api.networking.ingress_annotations import ignored_annotations
 from proxy.ingress.filters import Redirect
-from proxy.ingress.messages import Request, header
+from proxy.ingress.headers import RequestHeaders, header
+from proxy.ingress.messages import Request
 from proxy.ingress.state import Listener
 
 HEADERS = b"Host: a.test\r\nConnection: close\r\n"
@@ -105,7 +106,7 @@ async def test_responses() -> None:
         for response in RESPONSES:
             async with raw_backend(response, backend), knarr_proxy(http_plan(0, []), backend) as port:
                 expected = outcome(await talk(reference, request))
-                for _ in range(3):  # also once the head is cached
+                for _ in range(3):  # also on reused connections
                     assert outcome(await talk(port, request)) == expected, response
                 status, body = await get_http2(port, b"/")
                 assert status == expected[0] and (status >= 400 or body == expected[2]), response
@@ -168,7 +169,7 @@ async def test_an_expression_that_takes_too_long_does_not_skip_its_restrictions(
 )
 def test_a_redirect_to_tls_names_the_port_that_the_client_can_reach(host: str, location: str) -> None:
     redirect = Redirect({"scheme": "https", "nodePorts": {"30080": 30443}}, {})
-    response = redirect.request(Request(b"GET", b"/", [header("host", host)]), Listener("test"))
+    response = redirect.request(Request(b"GET", b"/", RequestHeaders.of([header("host", host)])), Listener("test"))
     assert response.headers[0][1] == location.encode()
 
 

@@ -132,6 +132,28 @@ async def test_ambiguous_requests_are_refused(payload: bytes) -> None:
         assert b"HTTP/1.1 400 " in await proxy.talk(payload)
 
 
+@pytest.mark.parametrize("length", [b"Content-Length: 4", b"Content-Length:\t4 "])
+async def test_a_request_is_forwarded_in_one_form_wherever_it_is_split(length: bytes) -> None:
+    received: list[bytes] = []
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        received.append(await reader.readuntil(b"\r\nab"))
+        writer.write(OK)
+
+    request = b"\r\nPOST / HTTP/1.1\r\nHost: a.test\r\nProxy: x\r\n%b\r\n\r\n\r\nab" % length
+    async with site(respond) as proxy:
+        reader, writer = await proxy.open()
+        await until_async(lambda: proxy.state.clients)
+        (client,) = proxy.state.clients
+        for split in range(1, len(request)):
+            client.data_received(request[:split])  # a socket might join the two parts
+            client.data_received(request[split:])
+            assert await reader.readexactly(len(OK)) == OK
+        writer.close()
+    (forwarded,) = set(received)
+    assert forwarded.startswith(b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 4\r\nx-forwarded-for: ")
+
+
 async def test_the_host_of_an_absolute_url_replaces_the_host_header() -> None:
     requests: list[bytes] = []
     async with site(replying(OK, asked=requests)) as proxy:

@@ -22,7 +22,8 @@ from support.reservations import free_port
 from support.routing import certificate
 from support.waiting import until_async
 
-from proxy.ingress.messages import Request, header
+from proxy.ingress.headers import RequestHeaders, header
+from proxy.ingress.messages import Request
 from proxy.ingress.routes import Router
 from proxy.ingress.server import serve
 from proxy.ingress.state import ServerState
@@ -42,7 +43,9 @@ def equal(**values: str) -> list[Any]:
 
 def chosen(cluster: GatewayCluster, target: str = "/", host: str = "any", method: str = "GET", **headers: str) -> str:
     """The name of the Service that gets a request, or the status of the proxy's own response."""
-    request = Request(method.encode(), target.encode(), [header(name, value) for name, value in headers.items()])
+    request = Request(
+        method.encode(), target.encode(), RequestHeaders.of([header(name, value) for name, value in headers.items()])
+    )
     router = Router(cluster.plan()["routers"]["default/main-knarr:80"]["hosts"])
     matched = router.route(host, target.partition("?")[0], request)
     return "404" if matched is None else matched.pick().target.removeprefix("default/").partition(":")[0] or "500"
@@ -213,7 +216,7 @@ async def test_filters_change_requests_and_responses() -> None:
 
     async with serving(gateway(), route("r", to("a", path("/shop"), filters=filters), to("a"))) as (session, _):
         sent = {"Host": "shop.test", "a": "old", "b": "1", "C": "secret", "Connection": "a"}
-        for data in (chunks(), *["one two"] * 4):  # also once the heads are cached
+        for data in (chunks(), *["one two"] * 4):  # also on reused connections
             async with session.post("/shop/cart?x=1", headers=sent, data=data) as response:
                 received = await response.json()
                 assert [response.headers.get(name) for name in ("D", "X-Old", "X-Kept")] == ["1", None, "1"]

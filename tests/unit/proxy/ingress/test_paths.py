@@ -173,7 +173,7 @@ async def test_backends_get_the_path_that_traefik_sends() -> None:
 )
 async def test_the_backend_gets_the_normalized_path(get: Any, target: bytes, forwarded: bytes) -> None:
     async with raw_backend() as backend, knarr_proxy(http_plan(0, []), backend) as port:
-        for _ in range(3):  # also once the head is cached
+        for _ in range(3):  # also on reused connections
             assert (await get(port, target))[1].split()[1] == forwarded
 
 

@@ -6,8 +6,9 @@ import pytest
 
 from control.api.codec import from_json
 from control.api.networking.ingress import CONTROLLER
+from proxy.ingress.headers import RequestHeaders, header
 from proxy.ingress.ingresses import add_ingresses
-from proxy.ingress.messages import LocalResponse, Request, header
+from proxy.ingress.messages import LocalResponse, Request
 from proxy.ingress.plan import Planner
 from proxy.ingress.routes import Router
 from proxy.ingress.state import Listener
@@ -21,7 +22,7 @@ def plan(ingresses: Any, classes: Any, secrets: Any, directory: Any) -> Any:
 
 def outcome(planned: Any, host: str, path: str, port: int = 80) -> str:
     """The target and the path of a request, or where it is redirected to."""
-    request = Request(b"GET", path.encode(), [header("Host", host)])
+    request = Request(b"GET", path.encode(), RequestHeaders.of([header("Host", host)]))
     route = Router(planned["routers"][f"kube-system/ingress:{port}"]["hosts"]).route(host, path, request)
     if route is None:
         return "404"

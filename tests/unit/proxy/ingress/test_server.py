@@ -110,7 +110,7 @@ async def test_requests_are_redirected_to_tls_and_their_paths_replaced(server: t
             secure_url, headers={"Host": "c.test"}, ssl=trusting(pem), server_hostname="c.test"
         ) as response:
             assert (await response.json())["path"] == "/v1/a%20b?c=d"
-        for _ in range(3):  # also once the head is cached
+        for _ in range(3):  # also on reused connections
             async with client.get(URL(plain, encoded=True), headers={"Host": "d.test"}) as response:
                 assert (await response.json())["path"] == "/a%20b?c=d"
 
