@@ -124,6 +124,8 @@ class DisruptionController(Controller):
         if requeue_after_s is not None:
             self.queue.add_after(key, requeue_after_s)
         if changed.status != budget.status:
+            if not pods:
+                self.recorder.normal(budget, "NoPods", "No matching pods found")
             if not _is_number(budget.spec) and any(meta.controller_of(pod) is None for pod in pods):
                 self.recorder.warning(budget, "UnmanagedPods", UNMANAGED)
             try:
