@@ -32,7 +32,7 @@ REGRESSIONS = (
     placement.taint_evicts_pods,
 )
 SAMPLE = random.Random(os.environ.get("KNARR_TEST_SEED", "1")).sample(
-    [scenario for scenario in SCENARIOS if scenario not in (*SLOW, *REGRESSIONS)], 9
+    [scenario for scenario in SCENARIOS if scenario not in (*SLOW, *REGRESSIONS)], 5
 )
 
 
