@@ -9,6 +9,9 @@ from runpy import run_path
 
 if __name__ == "__main__":  # before the imports: another installed package may shadow "protos"
     run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos")
+    from knarr.portable import exit_unless_linux
+
+    exit_unless_linux("the container runtime")
 
 from cri_runtime.daemon import Config, check_platform, serve
 from cri_runtime.network.bridge import CLUSTER_CIDRS

@@ -6,6 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 
 VERSION = "0.2.0"
+KUBERNETES_MINOR = "1.36"
+"""The version of Kubernetes whose API knarr serves."""
 HOME = Path(__file__).resolve().parent.parent
 """The directory that contains all our packages."""
 DIGITS = 8

@@ -41,7 +41,7 @@ from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.nodes.usage import Usage
 from control.apiserver.objects.event_leases import EventLeases
 from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.service_allocator import Allocator
+from control.apiserver.objects.service_allocator import NODE_PORT_RANGE, Allocator
 from control.apiserver.objects.versions import VersionedRegistry
 from control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
 from control.apiserver.requests.flow_control import SEATS, Fairness
@@ -110,6 +110,8 @@ class Options:
     retention: Retention = field(default_factory=Retention)
     seats: int = SEATS
     issuer: str = ISSUER
+    audiences: tuple[str, ...] = ()
+    node_ports: range = NODE_PORT_RANGE
     admission_plugins: Collection[str] = plugins.IN_CLUSTER
     controllers: Collection[str] = CONTROLLERS
     is_standalone: bool = False
@@ -408,8 +410,8 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
 
     Waits for the store. Leaving the block cancels the tasks and closes the connection.
     """
-    allocator = Allocator(options.service_cidr)
-    signer = read_issuer(options.signing_key, options.issuer) if options.signing_key else None
+    allocator = Allocator(options.service_cidr, node_ports=options.node_ports)
+    signer = read_issuer(options.signing_key, options.issuer, options.audiences) if options.signing_key else None
     sealer = read_encryptor(options.encryption) if options.encryption else NO_ENCRYPTION
     store = Client(options.store_endpoints, options.store_tls, namespace=options.store_prefix.encode())
     async with store as etcd, asyncio.TaskGroup() as tasks:

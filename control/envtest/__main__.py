@@ -7,6 +7,7 @@ from pathlib import Path
 from runpy import run_path
 
 from control.envtest import flags
+from control.envtest.report import report
 
 
 def main() -> None:
@@ -38,4 +39,9 @@ def _import_aiohttp() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except SystemExit as stop:
+        if isinstance(stop.code, str):
+            report([stop.code])
+        raise

@@ -1,45 +1,57 @@
-"""kube-apiserver's flags: each is implemented, ignored with a warning, or refused. Pure.
-
-A flag is ignored only if it is in ``WITHOUT_EFFECT``, so that a suite never runs without a restriction that it asked
-for.
-"""
+"""Parses kube-apiserver's flags. ``unimplemented.py`` lists those that are ignored, warned about or refused. Pure."""
 
 import argparse
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
 from control.apiserver.admission import plugins
+from control.envtest.unimplemented import DEFAULT_ONLY, IGNORED, INERT_PLUGINS, REFUSED_PLUGINS, WARNED
+from knarr.release import KUBERNETES_MINOR
+from knarr.units import parse_duration
 
 CONTROLLERS_VARIABLE = "KNARR_ENVTEST_CONTROLLERS"
 DEBUG_VERBOSITY = 4
-WITHOUT_EFFECT = (
-    *("advertise-address", "external-hostname", "apiserver-count", "endpoint-reconciler-type"),
-    *("feature-gates", "runtime-config", "enable-aggregator-routing", "enable-bootstrap-token-auth"),
-    *("watch-cache", "watch-cache-sizes", "default-watch-cache-size", "delete-collection-workers", "event-ttl"),
-    *("etcd-compaction-interval", "storage-backend", "storage-media-type", "enable-garbage-collector"),
-    *("max-mutating-requests-inflight", "enable-priority-and-fairness", "min-request-timeout", "request-timeout"),
-    *("shutdown-delay-duration", "shutdown-send-retry-after", "shutdown-watch-termination-grace-period"),
-    *("profiling", "contention-profiling", "logging-format", "log-flush-frequency", "logtostderr", "vmodule"),
-    *("audit-log-maxage", "goaway-chance", "http2-max-streams-per-connection", "disable-http2-serving"),
-)
-"""Flags that tune kube-apiserver's implementation, or that choose among features which knarr cannot switch."""
+ETCD_PREFIX = "/registry"
+BOOLEANS = {"true": ("1", "t", "true"), "false": ("0", "f", "false")}
+REMEDY = "remove it from the suite's arguments, or run this suite with Kubernetes' binaries"
 
 
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        self.exit(1, f"error: {message}\n")
+        _refuse(message)
+
+
+def _refuse(message: str) -> NoReturn:
+    raise SystemExit(f"error: {message}")
 
 
 def _items(text: str) -> list[str]:
     return [item.strip() for item in text.split(",") if item.strip()]
 
 
+def _path(text: str) -> Path | None:
+    return Path(text) if text else None
+
+
+def _port_range(text: str) -> range:
+    """``FIRST-LAST``, ``FIRST+OFFSET``, or one port."""
+    if match := re.fullmatch(r"(\d+)(?:([-+])(\d+))?", text.strip()):
+        first = int(match[1])
+        last = int(match[3]) if match[2] == "-" else first + int(match[3] or 0)
+        if 0 < first <= last <= 65535:
+            return range(first, last + 1)
+    raise argparse.ArgumentTypeError(f"{text!r} is not a range of ports, such as 30000-32767")
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="kube-apiserver",
         description=f"knarr's API server, for envtest. ${CONTROLLERS_VARIABLE} lists the controllers to run with it.",
-        epilog=f"Ignored with a warning: {', '.join(WITHOUT_EFFECT)}. All other flags are refused.",
+        epilog=f"Refused unless they have their default: {', '.join(sorted(DEFAULT_ONLY))}. "
+        f"Ignored with a warning: {', '.join(sorted(WARNED))}. kube-apiserver's other flags only tune it.",
         allow_abbrev=False,
     )
     add = parser.add_argument
@@ -48,7 +60,7 @@ def _parser() -> argparse.ArgumentParser:
         add(name, type=_items, action="extend", default=[], metavar="LIST", help=text)
 
     def add_file(name: str, text: str) -> None:
-        add(name, type=Path, metavar="PATH", help=text)
+        add(name, type=_path, metavar="PATH", help=text)
 
     add("--bind-address", default="127.0.0.1", metavar="IP", help="address to serve on (default %(default)s)")
     add("--secure-port", type=int, default=6443, metavar="PORT", help="port to serve on (default %(default)s)")
@@ -62,58 +74,94 @@ def _parser() -> argparse.ArgumentParser:
     add_file("--etcd-keyfile", "key of --etcd-certfile")
     add("--service-cluster-ip-range", default="10.0.0.0/24", metavar="CIDR", help="range of services' cluster IPs")
     add_list("--authorization-mode", "RBAC, optionally with Node; both are always in force")
-    add("--allow-privileged", nargs="?", choices=["true"], help="privileged containers are always allowed")
-    add("--anonymous-auth", nargs="?", choices=["true"], help="requests without credentials are always anonymous")
+    add("--service-node-port-range", type=_port_range, default="30000-32767", metavar="RANGE", help="node ports")
+    add("--etcd-prefix", default=ETCD_PREFIX, metavar="PREFIX", help="separates servers that share a store")
+    add_list("--feature-gates", "NAME=true keeps the fields of a gate that is off by default; others cause a warning")
+    add_list("--admission-control", "admission plugins to run in place of kube-apiserver's defaults")
     add_list("--enable-admission-plugins", "admission plugins to add to kube-apiserver's defaults")
     add_list("--disable-admission-plugins", "admission plugins to remove from them")
-    add("--service-account-issuer", default="", metavar="URL", help="issuer and default audience of tokens")
+    add_list("--service-account-issuer", "the first is the issuer of tokens")
+    add_list("--api-audiences", "the audiences of tokens for this server; default the issuers")
     add_file("--service-account-signing-key-file", "RSA or EC key that signs tokens")
     add_list("--service-account-key-file", "the public key of that key; no other key's tokens are accepted")
     add_file("--encryption-provider-config", "an EncryptionConfiguration for the objects in the store")
-    add_file("--audit-log-path", "log requests in this file")
+    add_file("--audit-log-path", "log requests in this file; - is the standard output")
     add_file("--audit-policy-file", "which requests to log, and how much of each")
     add("--audit-log-maxsize", type=float, default=100, metavar="MB", help="rotate the log at this size")
     add("--audit-log-maxbackup", type=int, default=10, metavar="N", help="rotated logs to keep")
     add("--max-requests-inflight", type=int, default=400, metavar="N", help="maximum concurrent requests")
     add("-v", "--v", type=int, default=0, metavar="N", help=f"{DEBUG_VERBOSITY} or more logs debug messages")
-    for name in WITHOUT_EFFECT:
-        add(f"--{name}", nargs="?", const="true", help=argparse.SUPPRESS)
+    add("--version", action="version", version=f"Kubernetes v{KUBERNETES_MINOR}.0+knarr")
+    for name in (*IGNORED, *WARNED, *DEFAULT_ONLY):
+        add(f"--{name}", dest=name, nargs="?", const="true", action="append", default=[], help=argparse.SUPPRESS)
     return parser
 
 
 def parse(arguments: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
     """The flags, with the enabled ``admission_plugins``, and the warnings about them. Exits if one is refused."""
-    parser = _parser()
-    args, unknown = parser.parse_known_args(arguments)
+    # Go's parser reads underscores in names as hyphens. envtest's templates can leave empty arguments.
+    words = [re.sub(r"^--[^=]+", lambda name: name[0].replace("_", "-"), word) for word in arguments if word]
+    args, unknown = _parser().parse_known_args(words)
     if unknown:
-        parser.error(
-            f"knarr's kube-apiserver does not support {unknown[0].partition('=')[0]}: remove it from the suite's "
-            "arguments, or run this suite with Kubernetes' binaries"
-        )
+        _refuse(f"unknown flag: {unknown[0].partition('=')[0]}; kube-apiserver {KUBERNETES_MINOR} does not have it")
+    if refused := changed_flags(args, DEFAULT_ONLY):
+        _refuse(f"knarr's kube-apiserver does not support {refused[0]}: {REMEDY}")
     if modes := set(args.authorization_mode) - {"RBAC", "Node"}:
-        parser.error(f"--authorization-mode={min(modes)} is not supported: use RBAC")
-    if args.audit_log_path == Path("-"):
-        parser.error("--audit-log-path=- is not supported: name a file")
+        _refuse(f"--authorization-mode={min(modes)} is not supported: use RBAC")
     if args.cert_dir and not args.tls_cert_file:
         args.tls_cert_file, args.tls_private_key_file = args.cert_dir / "apiserver.crt", args.cert_dir / "apiserver.key"
     if not (args.etcd_servers and args.client_ca_file and args.tls_cert_file and args.tls_private_key_file):
-        parser.error("--etcd-servers, --client-ca-file and --cert-dir are required")
-    warnings = [
-        f"--{name}={value} has no effect"
-        for name in WITHOUT_EFFECT
-        if (value := getattr(args, name.replace("-", "_"))) is not None
+        _refuse("--etcd-servers, --client-ca-file and --cert-dir are required")
+    args.admission_plugins = _admission_plugins(args)
+    absent = set(args.disable_admission_plugins) - plugins.IMPLEMENTED - INERT_PLUGINS - REFUSED_PLUGINS
+    warnings = [f"{flag} has no effect" for flag in changed_flags(args, WARNED)]
+    return args, warnings + [f"there is no admission plugin {name} to disable" for name in sorted(absent)]
+
+
+def changed_flags(args: argparse.Namespace, defaults: Mapping[str, str]) -> list[str]:
+    """``--NAME=VALUE`` for those of the unimplemented flags in ``defaults`` that have another value."""
+    return [
+        f"--{name}={value}"
+        for name, default in defaults.items()
+        for value in getattr(args, name)
+        if not _is_default(value, default)
     ]
+
+
+def _is_default(value: str, default: str) -> bool:
+    with suppress(ValueError):
+        return parse_duration(value) == parse_duration(default)
+    return value.removeprefix("kube=") in ("", default) or value.lower() in BOOLEANS.get(default, ())
+
+
+def _admission_plugins(args: argparse.Namespace) -> frozenset[str]:
     enable, disable = set(args.enable_admission_plugins), set(args.disable_admission_plugins)
+    if args.admission_control and (enable or disable):
+        _refuse("--admission-control cannot be combined with --enable-admission-plugins or --disable-admission-plugins")
     if both := enable & disable:
-        parser.error(f"admission plugin {min(both)} is both enabled and disabled")
-    if missing := enable - plugins.OPTIONAL - plugins.ALWAYS_ENABLED:
-        known = ", ".join(sorted(plugins.OPTIONAL))
-        parser.error(f"knarr has no admission plugin {min(missing)}: --enable-admission-plugins supports {known}")
-    if fixed := disable & plugins.ALWAYS_ENABLED:
-        parser.error(f"admission plugin {min(fixed)} cannot be disabled: remove it from --disable-admission-plugins")
-    warnings += [f"knarr has no admission plugin {name} to disable" for name in sorted(disable - plugins.OPTIONAL)]
-    args.admission_plugins = (plugins.KUBERNETES_DEFAULT | enable) - disable
-    return args, warnings
+        _refuse(f"admission plugin {min(both)} is both enabled and disabled")
+    enabled = frozenset(args.admission_control) or (plugins.KUBERNETES_DEFAULT | enable) - disable
+    if refused := enabled & REFUSED_PLUGINS:
+        _refuse(f"knarr does not implement the admission plugin {min(refused)}: {REMEDY}")
+    if unknown := enabled - plugins.IMPLEMENTED - INERT_PLUGINS:
+        _refuse(f"unknown admission plugin {min(unknown)}; choose from {', '.join(sorted(plugins.IMPLEMENTED))}")
+    return enabled
+
+
+def select_gates(settings: Iterable[str], switchable: Collection[str]) -> tuple[frozenset[str], list[str]]:
+    """The ``switchable`` gates that ``--feature-gates`` turns on, and warnings about the others. Exits if invalid."""
+    states, warnings = {}, []
+    for setting in settings:
+        name, _, value = map(str.strip, setting.rpartition(":")[2].partition("="))
+        if value.lower() not in (*BOOLEANS["true"], *BOOLEANS["false"]):
+            _refuse(f"--feature-gates={setting} is not valid: write {name}=true or {name}=false")
+        states[name] = value.lower() in BOOLEANS["true"]
+        if name in ("AllAlpha", "AllBeta") and states[name]:
+            warnings.append(f"--feature-gates={setting} turns on exactly these: {', '.join(sorted(switchable))}")
+        elif name not in switchable:
+            warnings.append(f"--feature-gates={setting} has no effect")
+    default = states.get("AllAlpha") or states.get("AllBeta")
+    return frozenset(name for name in switchable if states.get(name, default)), warnings
 
 
 def select_controllers(text: str, known: Iterable[str]) -> set[str]:

@@ -8,9 +8,12 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network
 
+from control.api.admission.normalization import FEATURE_GATES
 from control.apiserver import main as apiserver
 from control.apiserver.auth.issuer import ISSUER
-from control.envtest.flags import select_controllers
+from control.envtest.flags import ETCD_PREFIX, changed_flags, select_controllers, select_gates
+from control.envtest.report import report
+from control.envtest.unimplemented import IGNORED
 from knarr.rpc.tls import TLS
 
 log = logging.getLogger(__name__)
@@ -18,9 +21,14 @@ log = logging.getLogger(__name__)
 
 async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: str) -> None:
     """Serve until canceled. ``controllers`` is a comma-separated list. Exits if a setting cannot be used."""
+    gates, gate_warnings = select_gates(args.feature_gates, FEATURE_GATES)
+    warnings = [*warnings, *gate_warnings]
+    report(f"warning: {warning}" for warning in warnings)
     for warning in warnings:
         log.warning(warning)
-    options = _options_of(args)
+    for flag in changed_flags(args, dict.fromkeys(IGNORED, "")):
+        log.info("%s has no effect", flag)
+    options = replace(_options_of(args), enabled_gates=gates)
     if not controllers.strip():
         return await apiserver.serve_options(options)
     from control.controllers.main import SELECTABLE  # most suites need none of these modules
@@ -39,7 +47,7 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
 
 def _options_of(args: argparse.Namespace) -> apiserver.Options:
     try:
-        IPv4Network(args.service_cluster_ip_range, strict=False)
+        services = IPv4Network(args.service_cluster_ip_range, strict=False)
     except ValueError as err:
         raise SystemExit(f"error: --service-cluster-ip-range must be one IPv4 range: {err}") from err
     for file in (args.tls_cert_file, args.tls_private_key_file, args.client_ca_file):
@@ -51,9 +59,12 @@ def _options_of(args: argparse.Namespace) -> apiserver.Options:
         listen="",
         rest_listen=f"{host}:{args.secure_port}",
         tls=TLS(args.tls_cert_file, args.tls_private_key_file, args.client_ca_file),
-        service_cidr=args.service_cluster_ip_range,
+        service_cidr=str(services),
+        node_ports=args.service_node_port_range,
+        store_prefix=args.etcd_prefix.removesuffix(ETCD_PREFIX),
         signing_key=args.service_account_signing_key_file,
-        issuer=args.service_account_issuer or ISSUER,
+        issuer=next(iter(args.service_account_issuer), ISSUER),
+        audiences=tuple(args.api_audiences or args.service_account_issuer),
         encryption=args.encryption_provider_config,
         auditor=apiserver.auditor_of(args),
         seats=args.max_requests_inflight,

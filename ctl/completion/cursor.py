@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.cli import Command, Group, Parameter
 
@@ -126,7 +127,10 @@ def _enter(cursor: Cursor, word: str) -> None:
     if not cursor.path and word in LAZY_COMMANDS:
         cursor.path, cursor.place, cursor.command = (word,), cursor.command.commands[word], None
         return
-    command = cursor.command.find(word)
+    try:
+        command = cursor.command.find(word)
+    except CtlError:  # it needs Linux
+        command = None
     if command is None:
         cursor.only_arguments = True  # the rest of the line is unknown
         cursor.command = None

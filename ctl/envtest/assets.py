@@ -26,16 +26,6 @@ fi
 export SSL_CERT_FILE=/dev/null  # the store trusts only the CAs of its flags, and loading others delays its start
 exec {python} raftstore "$@"
 """
-SETUP_ENVTEST = """\
-if [ "$1" != use ]; then
-    echo "error: knarr's setup-envtest has only the command 'use'" >&2
-    exit 2
-fi
-case " $* " in
-*" -p env "* | *" -p=env "* | *" --print env "* | *" --print=env "*) printf '%s\\n' {export} ;;
-*) printf '%s\\n' {directory} ;;
-esac
-"""
 
 
 def default_directory() -> Path:
@@ -43,20 +33,24 @@ def default_directory() -> Path:
     return user_cache() / "envtest" / hashlib.sha256(os.fsencode(sys.executable)).hexdigest()[:12]
 
 
-def write_assets(directory: Path) -> Path:
-    """Create or update the executables, which suites may be using. Returns the absolute path. Raises CtlError."""
+def write_assets(directory: Path, report: Path | None = None) -> Path:
+    """Create or update the executables, which suites may be using. Returns the absolute path. Raises CtlError.
+
+    Each API server that starts creates the file ``report``, and appends its warnings and errors.
+    """
     directory = directory.absolute()
     python, quoted = shlex.join([sys.executable, "-P", "-m"]), shlex.quote(str(directory))
     kubectl = _installed_kubectl()
+    export = f"export _KNARR_ENVTEST_REPORT={shlex.quote(str(report))}\n" if report else ""
     scripts = {
         "etcd": ETCD.format(python=python),
-        "kube-apiserver": f'exec {python} control.envtest "$@"\n',
+        "kube-apiserver": f'{export}exec {python} control.envtest "$@"\n',
         "kubectl": f'exec {shlex.quote(kubectl) if kubectl else f"{python} ctl"} "$@"\n',
-        SETUP: SETUP_ENVTEST.format(directory=quoted, export=shlex.quote(f"export KUBEBUILDER_ASSETS={quoted}")),
+        SETUP: f'exec {python} ctl.envtest.setup_envtest {quoted} "$@"\n',
     }
     try:
         for path in (directory / name for name in scripts):
-            if os.path.lexists(path) and not _is_ours(path):
+            if os.path.lexists(path) and not is_ours(path):
                 raise CtlError(f"{path} exists and is not knarr's: remove it, or choose another directory with --dir")
         directory.mkdir(parents=True, exist_ok=True)
         for name, script in scripts.items():
@@ -82,10 +76,11 @@ def variables_of(directory: Path) -> dict[str, str | None]:
 def _installed_kubectl() -> str | None:
     """The first kubectl on PATH that is not one of these scripts, which would call itself."""
     found = (shutil.which("kubectl", path=entry) for entry in os.get_exec_path())
-    return next((str(Path(path).absolute()) for path in found if path and not _is_ours(Path(path))), None)
+    return next((str(Path(path).absolute()) for path in found if path and not is_ours(Path(path))), None)
 
 
-def _is_ours(path: Path) -> bool:
+def is_ours(path: Path) -> bool:
+    """Whether a file is one of these scripts."""
     with suppress(OSError), path.open("rb") as file:
         return file.read(len(HEADER)) in (HEADER.encode(), b"")  # a power cut can leave the file empty
     return False

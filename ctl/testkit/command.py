@@ -24,6 +24,12 @@ from ctl.testkit.rest import RestClient
 from ctl.testkit.snapshots.metadata import check_destination
 from knarr.leniencies import WARNING
 
+NEVER_STARTED = (
+    "warning: the command never started knarr's kube-apiserver, so nothing was tested with knarr. In the suite's "
+    "envtest.Environment, turn off DownloadBinaryAssets and UseExistingCluster, and leave the API server's Path empty. "
+    "If 'go test' printed cached results, add -count=1."
+)
+
 
 @cli.command("test-cluster", options_first=True)
 @flag("node_specs")
@@ -118,8 +124,15 @@ def _run_with_envtest(command: list[str]) -> int:
     if not command:
         raise CtlError("--envtest needs a command, as in 'ctl test-cluster --envtest -- go test ./...'")
     with tempfile.TemporaryDirectory(prefix="knarr-envtest-") as directory:
-        apply_variables(os.environ, variables_of(write_assets(Path(directory))))
-        return _run(command)
+        report = Path(directory, "report")
+        apply_variables(os.environ, variables_of(write_assets(Path(directory), report)))
+        code = _run(command)
+        if report.exists():
+            for line in dict.fromkeys(report.read_text("utf-8").splitlines()):
+                cli.echo(f"kube-apiserver: {line}", err=True)
+        else:
+            cli.echo(NEVER_STARTED, err=True)
+        return code
 
 
 def _run(command: list[str]) -> int:

@@ -18,8 +18,8 @@ from control.api.networking import ingress
 from control.api.pods import devices, priorities
 from control.api.pods.resources import amounts
 from control.api.storage import claims
-from control.apiserver.admission import plugins
-from control.apiserver.admission.certificates import admit_certificate_request
+from control.apiserver.admission import opt_in, plugins, resize
+from control.apiserver.admission.certificates import admit_certificate_request, authorize_signer, restrict_subject
 from control.apiserver.admission.noderestriction import restrict_node
 from control.apiserver.auth import rbac
 from control.apiserver.auth.default_roles import ROLES
@@ -335,8 +335,11 @@ MUTATING_HOOKS: tuple[tuple[str, Hook], ...] = (
     (ALWAYS, _definition_lifecycle),
     (plugins.LIMIT_RANGER, _default_resources),
     (plugins.TAINT_NODES, _taint_node),
+    (plugins.ALWAYS_PULL, opt_in.set_pull_always),
+    (plugins.NODE_SELECTOR, opt_in.add_node_selector),
     (plugins.PRIORITY, _priority),
     (plugins.TOLERATIONS, _default_tolerations),
+    (plugins.EXTENDED_RESOURCES, opt_in.tolerate_extended_resources),
     (plugins.STORAGE_CLASS, partial(_default_class, "PersistentVolumeClaim")),
     (plugins.STORAGE_PROTECTION, _storage_protection),
     (plugins.RUNTIME_CLASS, _runtime_class),
@@ -345,8 +348,19 @@ MUTATING_HOOKS: tuple[tuple[str, Hook], ...] = (
 )
 CHECKING_HOOKS: tuple[tuple[str, Hook], ...] = (
     (plugins.NODE_RESTRICTION, restrict_node),
+    (plugins.NAMESPACE_EXISTS, opt_in.require_namespace),
+    (plugins.ANTI_AFFINITY, opt_in.limit_anti_affinity),
+    (plugins.ALWAYS_PULL, opt_in.check_pull_always),
+    (plugins.NODE_SELECTOR, opt_in.add_node_selector),
+    (plugins.OWNER_PERMISSIONS, opt_in.check_owner_permissions),
     (plugins.CLAIM_RESIZE, _claim_resize),
     (ALWAYS, _admin_access),
     (ALWAYS, _no_escalation),
     (ALWAYS, admit_certificate_request),
+    (plugins.CSR_APPROVAL, partial(authorize_signer, "approval", "approve")),
+    (plugins.CSR_SIGNING, partial(authorize_signer, "status", "sign")),
+    (plugins.CSR_SUBJECT, restrict_subject),
+    (plugins.EXTERNAL_IPS, opt_in.deny_external_ips),
+    (plugins.NODE_FEATURES, resize.check_node_features),
+    (plugins.POD_RESIZE, resize.check_node_capacity),
 )

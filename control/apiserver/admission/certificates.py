@@ -20,24 +20,31 @@ CLIENT = "kubernetes.io/kube-apiserver-client"
 
 
 def admit_certificate_request(request: Request, feed: Feed) -> None:
-    """Record the requester in a new CSR. Reject approval and signing by users not authorized for the signer."""
+    """Record the requester in a new CSR. Reject a decision that bypasses the subresource approval."""
     if request.kind.native != "CertificateSigningRequest" or request.obj is None:
         return
     if request.verb == "create":
         _record_user(request.obj, request.user)
-        if request.obj.spec.signerName == CLIENT and MASTERS in _groups(request.obj):
-            message = f"use of {CLIENT} signer with {MASTERS} group is not allowed"
-            raise forbidden(request.kind, request.name, message)
     elif request.subresource and request.old is not None:
         _set_times(request.obj, request.old)
-        verb = "approve" if request.subresource == "approval" else "sign"
         if request.subresource == "status" and _decisions(request.obj) != _decisions(request.old):
             raise forbidden(request.kind, request.name, "only the subresource approval may approve or deny")
-        if request.obj.status != request.old.status and not _is_authorized(verb, request, feed):
-            signer = request.obj.spec.signerName
-            raise forbidden(
-                request.kind, request.name, f'user not permitted to {verb} requests with signerName "{signer}"'
-            )
+
+
+def restrict_subject(request: Request, feed: Feed) -> None:
+    """Reject a CSR for a client certificate of system:masters."""
+    is_new = request.kind.native == "CertificateSigningRequest" and request.verb == "create"
+    if is_new and request.obj.spec.signerName == CLIENT and MASTERS in _groups(request.obj):
+        raise forbidden(request.kind, request.name, f"use of {CLIENT} signer with {MASTERS} group is not allowed")
+
+
+def authorize_signer(subresource: str, verb: str, request: Request, feed: Feed) -> None:
+    """Reject a change through ``subresource`` by a user who may not use ``verb`` on the CSR's signer."""
+    if (request.kind.native, request.subresource) != ("CertificateSigningRequest", subresource):
+        return
+    if request.obj.status != request.old.status and not _is_authorized(verb, request, feed):
+        signer = request.obj.spec.signerName
+        raise forbidden(request.kind, request.name, f'user not permitted to {verb} requests with signerName "{signer}"')
 
 
 def _record_user(obj: CertificateSigningRequest, user: User) -> None:

@@ -8,20 +8,26 @@ STORAGE_PROTECTION, CLAIM_RESIZE = "StorageObjectInUseProtection", "PersistentVo
 MUTATING_POLICY, MUTATING_WEBHOOK = "MutatingAdmissionPolicy", "MutatingAdmissionWebhook"
 VALIDATING_POLICY, VALIDATING_WEBHOOK = "ValidatingAdmissionPolicy", "ValidatingAdmissionWebhook"
 RESOURCE_QUOTA = "ResourceQuota"
+CSR_APPROVAL, CSR_SIGNING, CSR_SUBJECT = "CertificateApproval", "CertificateSigning", "CertificateSubjectRestriction"
+POD_RESIZE, NODE_FEATURES = "PodResizeValidator", "NodeDeclaredFeatureValidator"
+OWNER_PERMISSIONS, NAMESPACE_EXISTS = "OwnerReferencesPermissionEnforcement", "NamespaceExists"
+ALWAYS_PULL, EXTERNAL_IPS, NODE_SELECTOR = "AlwaysPullImages", "DenyServiceExternalIPs", "PodNodeSelector"
+EXTENDED_RESOURCES, ANTI_AFFINITY = "ExtendedResourceToleration", "LimitPodHardAntiAffinityTopology"
 UNSUPPORTED_SETTINGS = "UnsupportedSettings"
 """knarr's own plugin. It warns about, or refuses, the settings that a knarr cluster would not carry out."""
 
-OPTIONAL = frozenset(
+KUBERNETES_DEFAULT = frozenset(
     {
-        *(NAMESPACE_LIFECYCLE, LIMIT_RANGER, SERVICE_ACCOUNT, NODE_RESTRICTION, TAINT_NODES, POD_SECURITY, PRIORITY),
+        *(NAMESPACE_LIFECYCLE, LIMIT_RANGER, SERVICE_ACCOUNT, TAINT_NODES, POD_SECURITY, PRIORITY),
         *(TOLERATIONS, RUNTIME_CLASS, STORAGE_CLASS, INGRESS_CLASS, TOPOLOGY_LABELS, STORAGE_PROTECTION, CLAIM_RESIZE),
         *(MUTATING_POLICY, MUTATING_WEBHOOK, VALIDATING_POLICY, VALIDATING_WEBHOOK, RESOURCE_QUOTA),
-        UNSUPPORTED_SETTINGS,
+        *(CSR_APPROVAL, CSR_SIGNING, CSR_SUBJECT, POD_RESIZE, NODE_FEATURES),
     }
 )
-ALWAYS_ENABLED = frozenset({"CertificateApproval", "CertificateSigning", "CertificateSubjectRestriction"})
-
-IN_CLUSTER = OPTIONAL - {TAINT_NODES}
-"""The plugins of a knarr cluster, whose nodes are ready when they register."""
-KUBERNETES_DEFAULT = OPTIONAL - {NODE_RESTRICTION, UNSUPPORTED_SETTINGS}
 """The plugins that kube-apiserver enables without flags."""
+IN_CLUSTER = (KUBERNETES_DEFAULT - {TAINT_NODES, POD_RESIZE, NODE_FEATURES}) | {NODE_RESTRICTION, UNSUPPORTED_SETTINGS}
+"""The plugins of a knarr cluster, whose nodes are ready when they register, and report an infeasible resize."""
+IMPLEMENTED = KUBERNETES_DEFAULT.union(
+    IN_CLUSTER,
+    (OWNER_PERMISSIONS, NAMESPACE_EXISTS, ALWAYS_PULL, EXTERNAL_IPS, NODE_SELECTOR, EXTENDED_RESOURCES, ANTI_AFFINITY),
+)

@@ -23,14 +23,16 @@ CURVES = {"secp256r1": ("ES256", "P-256"), "secp384r1": ("ES384", "P-384"), "sec
 
 
 class Issuer(jwt.Signer):
-    """Signs tokens with an RSA or EC key. ``url`` is their issuer, and their audience when the request names none."""
+    """Signs tokens with an RSA or EC key. ``url`` is their issuer, and the default of the server's ``audiences``."""
 
-    def __init__(self, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey, url: str = ISSUER) -> None:
+    def __init__(
+        self, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey, url: str = ISSUER, audiences: tuple[str, ...] = ()
+    ) -> None:
         public = key.public_key()
         der = public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
         method = "RS256" if isinstance(key, rsa.RSAPrivateKey) else CURVES[key.curve.name][0]
         super().__init__(method, public, key, _base64url(hashlib.sha256(der).digest()))
-        self.url = url
+        self.url, self.audiences = url, audiences or (url,)
 
     def keys(self) -> dict[str, Any]:
         """The JSON Web Key Set with the public key."""
@@ -54,14 +56,14 @@ class Issuer(jwt.Signer):
         }
 
 
-def read_issuer(file: Path, url: str = ISSUER) -> Issuer:
+def read_issuer(file: Path, url: str = ISSUER, audiences: tuple[str, ...] = ()) -> Issuer:
     """The issuer with the private key in a PEM file. Exits with an error message when the file cannot be used."""
     try:  # the key is the administrator's, and checking its primes would delay the start
         key = load_pem_private_key(file.read_bytes(), None, unsafe_skip_rsa_key_validation=True)
     except (OSError, ValueError, TypeError, UnsupportedAlgorithm) as err:
         raise SystemExit(f"error: --service-account-signing-key-file {file}: {err}") from err
     if isinstance(key, rsa.RSAPrivateKey) or (isinstance(key, ec.EllipticCurvePrivateKey) and key.curve.name in CURVES):
-        return Issuer(key, url)
+        return Issuer(key, url, audiences)
     raise SystemExit(
         f"error: --service-account-signing-key-file {file} is neither an RSA key nor an EC key on P-256, P-384 or P-521"
     )

@@ -53,7 +53,7 @@ async def create_token(
         message = f"Invalid value: {spec.expirationSeconds}: must be between {LIFETIME_S_MIN} and {LIFETIME_S_MAX}"
         raise errors.invalid(ACCOUNTS, name, [errors.Cause("FieldValueInvalid", message, "spec.expirationSeconds")])
     if not spec.audiences:
-        spec.audiences.append(registry.signer.url)
+        spec.audiences.extend(registry.signer.audiences)
     account = await registry.get(ACCOUNTS, namespace, name)
     bound: dict[str, Any] = {"namespace": namespace, "serviceaccount": _reference(account)}
     pod = await _bound_pod(registry, account, spec.boundObjectRef) if spec.HasField("boundObjectRef") else None
@@ -68,7 +68,7 @@ async def create_token(
     if (
         pod is not None
         and lifetime_s == service_account.TOKEN_LIFETIME_S
-        and set(spec.audiences) == {registry.signer.url}
+        and set(spec.audiences) <= set(registry.signer.audiences)
     ):
         bound["warnafter"], lifetime_s = (
             now + lifetime_s,
@@ -96,7 +96,7 @@ def token_for_secret(registry: Registry, account: core.ServiceAccount, secret: c
     bound = {"namespace": account.metadata.namespace, "serviceaccount": _reference(account)}
     now = int(time.time())
     claims = {
-        "aud": [registry.signer.url],
+        "aud": [*registry.signer.audiences],
         "exp": now + LIFETIME_S_MAX,
         "iat": now,
         "iss": registry.signer.url,
@@ -176,7 +176,7 @@ async def review_token(registry: Registry, review: TokenReview) -> None:
 
 
 def _own_audiences(registry: Registry) -> tuple[str, ...]:
-    return (registry.signer.url,) if registry.signer is not None else ()
+    return registry.signer.audiences if registry.signer is not None else ()
 
 
 async def _claims(registry: Registry, token: str, audiences: Collection[str]) -> dict[str, Any]:

@@ -62,7 +62,10 @@ class Allocator:
     ``more`` holds other ranges of cluster IPs, used when this one is full or when a service requests an address.
     """
 
-    def __init__(self, cidr: str, choose: Callable[[int], int] = random.randrange) -> None:
+    def __init__(
+        self, cidr: str, choose: Callable[[int], int] = random.randrange, node_ports: range = NODE_PORT_RANGE
+    ) -> None:
+        self._node_ports = node_ports
         self.network = ipaddress.ip_network(cidr)
         self._choose = choose
         self.more: Sequence[Network] = ()
@@ -172,8 +175,8 @@ class Allocator:
                 taken.given.add((port.protocol, port.nodePort))
 
     def _check_node_port(self, path: str, claim: tuple[str, int], taken: _Taken) -> None:
-        if claim[1] not in NODE_PORT_RANGE:
-            first, last = NODE_PORT_RANGE[0], NODE_PORT_RANGE[-1]
+        if claim[1] not in self._node_ports:
+            first, last = self._node_ports[0], self._node_ports[-1]
             raise _not_available(
                 path, claim[1], f"provided port is not in the valid range. The range of valid ports is {first}-{last}"
             )
@@ -192,8 +195,8 @@ class Allocator:
             self._check_node_port("spec.healthCheckNodePort", claim, taken)
 
     def _free_node_port(self, protocol: str, taken: _Taken) -> int:
-        for offset in _wrap_around(self._choose(len(NODE_PORT_RANGE)), len(NODE_PORT_RANGE)):
-            claim = (protocol, NODE_PORT_RANGE[offset])
+        for offset in _wrap_around(self._choose(len(self._node_ports)), len(self._node_ports)):
+            claim = (protocol, self._node_ports[offset])
             if claim not in taken and claim not in taken.own:
                 return claim[1]
         raise InternalError("all node ports are taken: delete services of type NodePort or LoadBalancer")

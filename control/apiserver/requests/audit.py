@@ -262,6 +262,8 @@ class _PrivateFileHandler(RotatingFileHandler):
 
 def log_file(path: Path, bytes_max: int, files: int) -> Callable[[str], None]:
     """A function that appends lines to a file and rotates it. The file is closed with it. Raises OSError."""
+    if path == Path("-"):  # as in kube-apiserver
+        return lambda line: print(line, flush=True)
     handler = _PrivateFileHandler(path, maxBytes=bytes_max, backupCount=files)
 
     def write(line: str) -> None:

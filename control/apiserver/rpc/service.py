@@ -41,7 +41,7 @@ from control.apiserver.ui.server import WebUI
 from control.client.http.discovery import resources_in
 from knarr.offload import compute
 from knarr.portable import boot_id
-from knarr.release import VERSION
+from knarr.release import KUBERNETES_MINOR, VERSION
 from knarr.rpc.http2.call import keeps_requests
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from protos.k8s.authentication_v1_pb2 import TokenRequest
@@ -53,7 +53,7 @@ from protos.knarr.tables_pb2 import Table, TablesRequest, TablesResponse
 
 log = logging.getLogger(__name__)
 
-KUBERNETES = "v1.36"
+KUBERNETES = f"v{KUBERNETES_MINOR}"
 WATCH_S_MIN, WATCH_S_MAX = 1800.0, 3600.0
 PODS = by_name("pods")
 READABLE = ("", "status", "approval", "ephemeralcontainers", "resize")

@@ -7,7 +7,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import jwt
 import pytest
@@ -150,23 +149,6 @@ def test_kubectl_accepts_a_list_with_a_definition(api: ControlPlane) -> None:
     assert "ovens.a.test created" in subprocess.check_output(argv, input=text, text=True)
 
 
-@pytest.mark.parametrize(
-    ("flag", "message"),
-    [
-        ("--oidc-issuer-url=https://a.test", "does not support --oidc-issuer-url:"),
-        ("--secure=1", "does not support --secure:"),
-        ("--anonymous-auth=false", "--anonymous-auth"),
-        ("--authorization-mode=RBAC,Webhook", "--authorization-mode=Webhook is not supported"),
-        ("--enable-admission-plugins=AlwaysPullImages", "no admission plugin AlwaysPullImages"),
-        ("--disable-admission-plugins=CertificateSigning", "cannot be disabled"),
-    ],
-)
-def test_other_flags_are_refused(flag: str, message: str, capsys: Any) -> None:
-    with pytest.raises(SystemExit, match="1"):
-        flags.parse([*REQUIRED, flag])
-    assert message in capsys.readouterr().err
-
-
 def test_an_unknown_controller_stops_the_start_with_one_line(assets: Path, tmp_path: Path) -> None:
     ca, _ = write_certificate(tmp_path / "apiserver", "CN=a")
     argv = [assets / "kube-apiserver", *REQUIRED, f"--cert-dir={tmp_path}", f"--client-ca-file={ca}"]
@@ -214,6 +196,15 @@ def test_a_makefile_that_installs_setup_envtest_uses_ours(tmp_path: Path) -> Non
     directory, etcd = result.stdout.splitlines()
     assert (etcd, result.returncode) == (f"{directory}/etcd", 3)
     assert not Path(directory).exists()
+    assert "never started knarr's kube-apiserver" in result.stderr
+
+
+def test_the_messages_that_envtest_hides_are_printed_after_the_command() -> None:
+    script = f'env -i "$TEST_ASSET_KUBE_APISERVER" {" ".join(REQUIRED)} --event-ttl=1s --profiling=false 2>/dev/null'
+    argv = [*CTL, "test-cluster", "--envtest", "--", "sh", "-c", script]
+    warning, error = subprocess.run(argv, capture_output=True, text=True, check=False).stderr.splitlines()
+    assert warning == "kube-apiserver: warning: --event-ttl=1s has no effect"
+    assert error.startswith("kube-apiserver: error:") and "certs/apiserver.crt" in error
 
 
 def test_only_its_own_files_are_replaced(tmp_path: Path) -> None:

@@ -1,0 +1,91 @@
+"""The flags and admission plugins of kube-apiserver that knarr does not implement, by what a test could notice.
+
+``tests/contract/envtest/test_flags.py`` fails if the real program has one that is neither implemented nor listed here.
+"""
+
+from knarr.release import KUBERNETES_MINOR
+
+_AUDIT_TUNING = (
+    *("batch-buffer-size", "batch-max-size", "batch-max-wait", "batch-throttle-burst", "batch-throttle-enable"),
+    *("batch-throttle-qps", "mode", "truncate-enabled", "truncate-max-batch-size", "truncate-max-event-size"),
+)
+IGNORED = (
+    # Storage
+    *("watch-cache", "watch-cache-sizes", "default-watch-cache-size", "delete-collection-workers"),
+    *("etcd-count-metric-poll-period", "etcd-db-metric-poll-interval", "etcd-healthcheck-timeout"),
+    *("etcd-readycheck-timeout", "lease-reuse-duration-seconds", "storage-backend", "storage-initialization-timeout"),
+    # Serving
+    *("advertise-address", "external-hostname", "apiserver-count", "endpoint-reconciler-type", "livez-grace-period"),
+    *("max-mutating-requests-inflight", "enable-priority-and-fairness", "max-connection-bytes-per-sec"),
+    *("goaway-chance", "http2-max-streams-per-connection", "disable-http2-serving", "enable-aggregator-routing"),
+    *("permit-address-sharing", "permit-port-sharing", "send-retry-after-while-not-ready-once"),
+    *("shutdown-delay-duration", "shutdown-send-retry-after", "shutdown-watch-termination-grace-period"),
+    *("peer-advertise-ip", "peer-advertise-port", "peer-ca-file", "enable-bootstrap-token-auth"),
+    *(f"coordinated-leadership-{name}" for name in ("lease-duration", "renew-deadline", "retry-period")),
+    *(f"kubelet-{name}" for name in ("preferred-address-types", "timeout", "port", "read-only-port")),
+    # Logs, metrics and profiles
+    *("profiling", "contention-profiling", "debug-socket-path", "logging-format", "log-flush-frequency"),
+    *(f"log-{form}-{name}" for form in ("json", "text") for name in ("info-buffer-size", "split-stream")),
+    *("logtostderr", "vmodule", "allow-metric-labels", "allow-metric-labels-manifest", "disabled-metrics"),
+    "show-hidden-metrics-for-version",
+    *(f"audit-log-{name}" for name in (*_AUDIT_TUNING, "maxage", "compress")),
+    # Details of features that only a flag in DEFAULT_ONLY turns on
+    *(f"audit-webhook-{name}" for name in (*_AUDIT_TUNING, "initial-backoff", "batch-initial-backoff", "version")),
+    *("authentication-token-webhook-cache-ttl", "authentication-token-webhook-version"),
+    *(f"authorization-webhook-{name}" for name in ("cache-authorized-ttl", "cache-unauthorized-ttl", "version")),
+    *(f"oidc-{name}" for name in ("ca-file", "client-id", "groups-claim", "groups-prefix", "required-claim")),
+    *(f"oidc-{name}" for name in ("signing-algs", "username-claim", "username-prefix")),
+    *(f"requestheader-{name}-headers" for name in ("group", "uid", "username")),
+    *("requestheader-allowed-names", "requestheader-extra-headers-prefix"),
+    *("emulation-forward-compatible", "runtime-config-emulation-forward-compatible"),
+)
+"""Flags that tune kube-apiserver's implementation. The log names them."""
+
+WARNED = {
+    **dict.fromkeys(("runtime-config", "min-compatibility-version", "tracing-config-file"), ""),
+    **dict.fromkeys(("kubelet-certificate-authority", "kubelet-client-certificate", "kubelet-client-key"), ""),
+    **dict.fromkeys(("cors-allowed-origins", "strict-transport-security-directives", "etcd-servers-overrides"), ""),
+    **dict.fromkeys(("tls-cipher-suites", "tls-curve-preferences", "proxy-client-cert-file"), ""),
+    "proxy-client-key-file": "",
+    "aggregator-reject-forwarding-redirect": "true",
+    "enable-garbage-collector": "true",
+    "enable-logs-handler": "false",
+    "etcd-compaction-interval": "5m0s",
+    "event-ttl": "1h0m0s",
+    "min-request-timeout": "1800",
+    "request-timeout": "1m0s",
+    "storage-media-type": "application/vnd.kubernetes.protobuf",
+    "tls-min-version": "VersionTLS12",
+}
+"""Flags that matter only to a test of that very feature, with their defaults. Another value causes a warning."""
+
+DEFAULT_ONLY = {
+    **dict.fromkeys(("admission-control-config-file", "audit-webhook-config-file", "egress-selector-config-file"), ""),
+    **dict.fromkeys(("authentication-config", "authentication-token-webhook-config-file", "oidc-issuer-url"), ""),
+    **dict.fromkeys(("authorization-config", "authorization-policy-file", "authorization-webhook-config-file"), ""),
+    **dict.fromkeys(("requestheader-client-ca-file", "service-account-signing-endpoint", "tls-sni-cert-key"), ""),
+    "allow-privileged": "true",  # envtest's default
+    "anonymous-auth": "true",
+    "audit-log-format": "json",
+    "audit-log-version": "audit.k8s.io/v1",
+    "default-not-ready-toleration-seconds": "300",
+    "default-unreachable-toleration-seconds": "300",
+    "emulated-version": KUBERNETES_MINOR,
+    "encryption-provider-config-automatic-reload": "false",
+    "kubernetes-service-node-port": "0",
+    "service-account-extend-token-expiration": "true",
+    "service-account-jwks-uri": "",
+    "service-account-lookup": "true",
+    "service-account-max-token-expiration": "0s",
+    "token-auth-file": "",
+}
+"""Flags that change who may do what, or what a request results in, with their defaults. Another value is refused."""
+
+INERT_PLUGINS = frozenset(
+    {"AlwaysAdmit", "ClusterTrustBundleAttest", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"}
+)
+"""Plugins that do nothing with the default feature gates."""
+REFUSED_PLUGINS = frozenset(
+    {"AlwaysDeny", "EventRateLimit", "ImagePolicyWebhook", "NamespaceAutoProvision", "PodTolerationRestriction"}
+)
+"""Plugins that can only be disabled, as they are by default."""
