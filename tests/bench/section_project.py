@@ -37,8 +37,9 @@ def run(rounds: int, seconds: float) -> Section:
         f"Each of {len(DEPENDENCIES)} services has a build with two COPY and two RUN steps, and {FILES} source files "
         "that are new in each round. `depends_on` has three levels, two services publish a port, and one has a volume. "
         "There are no health checks, whose intervals would decide the result. `ctl dev` runs until it has reported all "
-        f"services ready. The peer is `docker compose up --build --wait` {version('docker', 'compose', 'version')}, "
-        "with BuildKit. The cluster and dockerd are running, and have the base image. One more round comes first."
+        "services ready. The peer is `docker compose up --build --wait`, with buildx "
+        f"{version('docker', 'buildx', 'version')}. "
+        "The cluster and dockerd are running, and have the base image. One more round comes first."
     )
     with cluster() as instance, folder() as path, ExitStack() as stack:
         project = path / "project"
