@@ -15,6 +15,7 @@ import signal
 import socket
 import sys
 from collections.abc import Sequence
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -48,7 +49,7 @@ def _run_job(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict
     try:
         with Path(job["blob"]).open("rb") as blob, LayerReader(blob, ahead=0) as reader:
             usage = unpack(reader, Path(job["target"]), below, Limits(**job["limits"]))
-            return {"size_bytes": usage.size_bytes, "inodes": usage.inodes, "diff_id": reader.diff_id()}
+            return {**asdict(usage), "diff_id": reader.diff_id()}
     except UnsafeLayer as err:
         return {"unsafe": str(err)}
     except OSError as err:

@@ -40,11 +40,23 @@ def sync_tree(top: Path, changed_since_ns: int = 0) -> None:
         except OSError:  # the tree is too deep for paths, may not be read, or is changing
             syscall("syncfs", root, subject=str(top))
             return
-        own_bytes = sum(info.st_size for info in changed.values())
-        if len(changed) >= MANY_FILES and _unwritten_bytes() - own_bytes < len(changed) * BYTES_PER_FSYNC:
+        if _is_syncfs_faster(len(changed), sum(info.st_size for info in changed.values())):
             syscall("syncfs", root, subject=str(top))
         else:
             sync_paths(root, [*changed, "."])
+
+
+def sync_counted_tree(top: Path, files: int, size_bytes: int) -> None:
+    """:func:`sync_tree` for a caller that knows about how much it has written. This saves listing a large tree."""
+    if not _is_syncfs_faster(files, size_bytes):
+        sync_tree(top)
+        return
+    with Held(os.open(top, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
+        syscall("syncfs", root, subject=str(top))
+
+
+def _is_syncfs_faster(files: int, size_bytes: int) -> bool:
+    return files >= MANY_FILES and _unwritten_bytes() - size_bytes < files * BYTES_PER_FSYNC
 
 
 def sync_paths(root: int, paths: Sequence[str]) -> None:

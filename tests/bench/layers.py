@@ -48,15 +48,21 @@ def _layer(files: Iterator[Path], size: int) -> tuple[bytes, int]:
             for directory in reversed(file.parents[:-1]):
                 if directory not in directories:
                     directories.add(directory)
-                    tar.add(directory.resolve(), str(directory).lstrip("/"), recursive=False)
+                    tar.add(directory.resolve(), str(directory).lstrip("/"), recursive=False, filter=_round_mtime)
                     count += 1
             tar.inodes.clear()  # type: ignore[attr-defined]  # no hard links across layers
-            tar.add(file, str(file).lstrip("/"), recursive=False)
+            tar.add(file, str(file).lstrip("/"), recursive=False, filter=_round_mtime)
             count += 1
             total += file.lstat().st_size
             if total >= size:
                 break
     return buffer.getvalue(), count
+
+
+def _round_mtime(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Image builders write whole seconds. A fraction would give every entry an extended header."""
+    entry.mtime = int(entry.mtime)
+    return entry
 
 
 def write_base(path: Path) -> None:

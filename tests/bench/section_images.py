@@ -1,6 +1,7 @@
 """Images: pull and unpack, push with nothing new, and builds, against containerd, skopeo with umoci, and buildah."""
 
 import contextlib
+import os
 import shlex
 import shutil
 import subprocess
@@ -27,6 +28,7 @@ SAMPLE_S = 0.05
 SETTLE_S = 6.0  # ext4 searches around inodes that were freed in the last five seconds
 REGISTRY = "127.0.0.1:5000"  # inside the network namespace
 PULLED = f"{REGISTRY}/bench/large:latest"
+ONE_LAYER = f"{REGISTRY}/bench/flat:latest"
 BUILT = f"{REGISTRY}/bench/built:latest"
 
 Samples = dict[tuple[str, str], list[float]]
@@ -67,7 +69,7 @@ class Party:
     """A program under test. Each function performs its operation once, always from the same state."""
 
     name: str
-    pull: Callable[[], None]
+    pull: Callable[[str], None]
     forget: Callable[[], None]
     """Remove what was pulled; not measured."""
     push: Callable[[], None] | None = None
@@ -84,9 +86,10 @@ def run(rounds: int, seconds: float) -> Section:
     samples: Samples = {}
     with folder() as path, network_namespace() as inside, ExitStack() as stack:
         entries, packed = write_large(path / "large", LAYERS, IMAGE_BYTES)
+        write_large(path / "flat", 1, IMAGE_BYTES)
         write_base(path / "base")
         registry = _start_registry(stack, path, inside)
-        for name in ("large", "base"):
+        for name in ("large", "flat", "base"):
             _run([*inside, "skopeo", "copy", f"oci:{path}/{name}:latest", "--dest-tls-verify=false",
                   f"docker://{REGISTRY}/bench/{name}:latest"])  # fmt: skip
         context = _context(path / "context")
@@ -96,7 +99,8 @@ def run(rounds: int, seconds: float) -> Section:
                 _round(samples, party)
     facts = (
         f"An image of {LAYERS} gzip layers, {IMAGE_BYTES / 1e6:.0f} MB unpacked, {packed / 1e6:.0f} MB packed, "
-        f"{entries:,} files and directories, from {registry} on loopback. knarr and containerd get the same CRI call, "
+        f"{entries:,} files and directories, from {registry} on loopback; and the same files as one layer. "
+        "knarr and containerd get the same CRI call, "
         "which returns when the image is unpacked; skopeo copies to an OCI layout, which umoci unpacks. The files are "
         "in the page cache. The build has ten steps after FROM, two of them RUN; buildah runs with `--layers`, overlay "
         "and chroot isolation. Commands are timed from start to exit. knarr syncs what it stores before it responds "
@@ -106,10 +110,12 @@ def run(rounds: int, seconds: float) -> Section:
 
 
 def _round(samples: Samples, party: Party) -> None:
-    party.forget()
-    time.sleep(SETTLE_S)
+    _reset(party)
+    with _timed(samples, "flat", party):
+        party.pull(ONE_LAYER)
+    _reset(party)
     with _peak(party.pid) as peak, _timed(samples, "pull", party):
-        party.pull()
+        party.pull(PULLED)
     if party.pid:
         samples.setdefault(("memory", party.name), []).append(peak[0])
     if party.push:
@@ -121,6 +127,12 @@ def _round(samples: Samples, party: Party) -> None:
             party.build(False)
         with _timed(samples, "cached", party):
             party.build(True)
+
+
+def _reset(party: Party) -> None:
+    party.forget()
+    time.sleep(SETTLE_S)
+    os.sync()  # or a pull that syncs would also write what the previous party has left in the page cache
 
 
 @contextlib.contextmanager
@@ -199,10 +211,9 @@ def _containerd(stack: ExitStack, path: Path, inside: list[str]) -> Party:
 
 def _tools(path: Path, inside: list[str], context: Path) -> Party:
     layout, bundle = path / "layout", path / "bundle"
-    source = ["--src-tls-verify=false", f"docker://{PULLED}"]
 
-    def pull() -> None:
-        _run([*inside, "skopeo", "copy", *source, f"oci:{layout}:latest"])
+    def pull(image: str) -> None:
+        _run([*inside, "skopeo", "copy", "--src-tls-verify=false", f"docker://{image}", f"oci:{layout}:latest"])
         _run(["umoci", "unpack", "--image", f"{layout}:latest", str(bundle)])
 
     def forget() -> None:
@@ -230,11 +241,10 @@ def _buildah(path: Path, inside: list[str], context: Path) -> Callable[[bool], N
     return build
 
 
-def _by_cri(socket: Path, name: str) -> tuple[Callable[[], None], Callable[[], None]]:
-    """Return functions that pull and remove the image through CRI."""
+def _by_cri(socket: Path, name: str) -> tuple[Callable[[str], None], Callable[[], None]]:
+    """Return functions that pull an image and remove both images through CRI."""
     channel = grpc.insecure_channel(f"unix:{socket}", options=[("grpc.default_authority", "localhost")])
     stub = rpc.ImageServiceStub(channel)
-    spec = pb.ImageSpec(image=PULLED)
 
     def call(method: str, request: Any) -> None:
         try:
@@ -242,10 +252,11 @@ def _by_cri(socket: Path, name: str) -> tuple[Callable[[], None], Callable[[], N
         except grpc.RpcError as err:
             raise Skip(f"{name}: {method}: {err.details()}") from err
 
-    return (
-        lambda: call("PullImage", pb.PullImageRequest(image=spec)),
-        lambda: call("RemoveImage", pb.RemoveImageRequest(image=spec)),
-    )
+    def forget() -> None:
+        for image in (PULLED, ONE_LAYER):
+            call("RemoveImage", pb.RemoveImageRequest(image=pb.ImageSpec(image=image)))
+
+    return lambda image: call("PullImage", pb.PullImageRequest(image=pb.ImageSpec(image=image))), forget
 
 
 def _cri(socket: Path) -> bool:
@@ -297,6 +308,7 @@ def _rows(samples: Samples) -> list[Row]:
     rows = []
     for what, noun in (
         ("pull", "pull and unpack"),
+        ("flat", "pull and unpack, one layer"),
         ("push", "push with nothing new, by command"),
         ("cold", "build of ten steps, nothing cached, by command"),
         ("cached", "build of ten steps, all cached, by command"),
@@ -305,7 +317,7 @@ def _rows(samples: Samples) -> list[Row]:
         for peer in [name for kind, name in samples if kind == what and name != "knarr"]:
             program = "buildah" if what in ("cold", "cached") else peer.removesuffix("+umoci")
             name = f"{program} {version(program, '--version')}"
-            name += " and umoci" if (what, program) == ("pull", "skopeo") else ""
+            name += " and umoci" if program == "skopeo" and what != "push" else ""
             unit = "MiB" if what == "memory" else "s"
             rows.append(Row(noun, unit, samples[what, "knarr"], samples[what, peer], name, False))
     return rows

@@ -53,6 +53,8 @@ class Usage:
 
     size_bytes: int
     inodes: int
+    is_exact: bool = True
+    """False if the layer has replaced some of its own files, which are counted nevertheless."""
 
 
 def unpack(
@@ -82,7 +84,7 @@ def unpack(
             if not below or _relocate(header, below):
                 unpacker.take(header, tar)
         upper.finish()
-        return Usage(unpacker.size_bytes, upper.inodes)
+        return Usage(unpacker.size_bytes, upper.inodes, not upper.has_replaced)
 
 
 def _relocate(entry: Header, below: Rel) -> bool:

@@ -40,6 +40,7 @@ class Upper:
         self._open = ExitStack()
         self.tree = self._open.enter_context(Tree(target))
         self.inodes = 0
+        self.has_replaced = False
         self._lowers = lowers
         self._implied_ns = implied_ns
         self.inexact, self.owner = _probe_file_defaults(self.tree.fd)
@@ -195,6 +196,7 @@ class Upper:
 
     def clear(self, rel: Rel) -> None:
         """Remove what an earlier entry of this layer has created at ``rel``."""
+        self.has_replaced = True
         parent = self.at(rel[:-1])
         present = os.stat(rel[-1], dir_fd=parent, follow_symlinks=False)
         if not stat.S_ISDIR(present.st_mode):

@@ -32,7 +32,7 @@ from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.files import make_directory, replace_file, sync_directory
-from knarr.linux.bulk_sync import sync_tree
+from knarr.linux.bulk_sync import sync_counted_tree, sync_tree
 from knarr.linux.trees import remove_tree
 from knarr.stored_records import from_stored
 from knarr.tasks import in_thread
@@ -156,7 +156,7 @@ class Snapshots:
             if snapshot is None or not await self._is_intact(snapshot, verify):
                 self.fresh.add(chain_id)
                 if self.workers.open and self._blobs.size(layer) >= _WORKER_BYTES_MIN:
-                    snapshot = await self._unpack_with_retry(layer, diff_id, chain, below, on_start)
+                    snapshot = await self._unpack_in_process(layer, diff_id, chain, below, on_start)
                 else:
                     on_start()  # it occupies no process, so it cannot block the layers above
                     await below()
@@ -165,35 +165,39 @@ class Snapshots:
             on_start()
             return snapshot
 
-    async def _unpack_with_retry(
+    async def _unpack_in_process(
         self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, on_start: StartCallback
     ) -> Snapshot:
-        """Like :meth:`_unpack`, in a worker process. Retry once if it is killed, for example by the OOM killer."""
-        async with self.workers.slots:  # held for the second try too: a layer that took it might wait for this one
-            on_start()
-            try:
-                return await self._unpack_in_process(layer, diff_id, chain, below)
-            except WorkerLost as err:
-                log.warning("worker process lost, unpacking the layer again", extra={"layer": layer, "cause": str(err)})
-                return await self._unpack_in_process(layer, diff_id, chain, below)
-
-    async def _unpack_in_process(
-        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below
-    ) -> Snapshot:
+        """Like :meth:`_unpack`, in a worker process."""
         scratch = self._scratch()
         job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self._limits or Limits())
         try:
-            async with self.workers.one() as worker:
-                usage, actual = await worker.unpack(job, below)
+            async with self.workers.slots:  # held for the second try too: a layer that took it might wait for this one
+                on_start()
+                usage, actual = await self._run_with_retry(job, below)
+            # The slot is free, so the next layer is unpacked while this one waits for the disk.
             return await in_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage)
         finally:
             if scratch.exists():
                 await in_thread(_remove_trees, [scratch])
 
+    async def _run_with_retry(self, job: Job, below: Below) -> tuple[Usage, Digest]:
+        """Run a job, and once more if its process is killed, for example by the OOM killer."""
+        try:
+            async with self.workers.one() as worker:
+                return await worker.unpack(job, below)
+        except WorkerLost as err:
+            log.warning(
+                "worker process lost, unpacking the layer again", extra={"layer": job.blob.name, "cause": str(err)}
+            )
+        await in_thread(_remove_trees, [job.target])
+        _create_root(job.target)
+        async with self.workers.one() as worker:
+            return await worker.unpack(job, below)
+
     def _scratch(self) -> Path:
         scratch = self._unpacking / secrets.token_hex(8)
-        scratch.mkdir()
-        scratch.chmod(0o755)
+        _create_root(scratch)
         return scratch
 
     def _lowers(self, chain: Sequence[Digest]) -> list[Path]:
@@ -215,9 +219,10 @@ class Snapshots:
         """Move an unpacked layer to its final path, durably. Blocks. Raises ContentMismatch for a wrong diff ID."""
         if actual != diff_id:
             raise ContentMismatch(f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}")
-        snapshot = Snapshot(chain_id, diff_id, usage.size_bytes, usage.inodes, True, file_bytes(scratch))
+        size_on_disk = usage.size_bytes if usage.is_exact else file_bytes(scratch)
+        snapshot = Snapshot(chain_id, diff_id, usage.size_bytes, usage.inodes, True, size_on_disk)
         target = self.path(chain_id)
-        sync_tree(scratch)
+        sync_counted_tree(scratch, usage.inodes, usage.size_bytes)
         try:
             scratch.rename(target)
         except OSError:  # it is being verified, or the thread of a canceled caller has installed it
@@ -252,6 +257,12 @@ class Snapshots:
             sync_directory(self._dir)  # so that a power failure cannot restore it without its files
             _remove_trees(renamed)
         return sum(s.size_bytes for s in unused)
+
+
+def _create_root(path: Path) -> None:
+    """Create the root directory of a layer, whatever the umask."""
+    path.mkdir()
+    path.chmod(0o755)
 
 
 def _remove_trees(paths: Iterable[Path]) -> None:

@@ -112,7 +112,7 @@ class _Worker:
             raise UnsafeLayer(response["unsafe"])
         if "errno" in response:
             raise OSError(response["errno"], response["text"], response["path"])
-        return Usage(response["size_bytes"], response["inodes"]), Digest(response["diff_id"])
+        return Usage(response["size_bytes"], response["inodes"], response["is_exact"]), Digest(response["diff_id"])
 
     async def _status(self) -> int:
         """The exit code of the process, or the negative number of the signal that killed it.

@@ -40,3 +40,6 @@ def test_a_large_tree_does_not_wait_for_other_writers(
         (tmp_path / str(number)).touch()
     bulk_sync.sync_tree(tmp_path)
     assert (len(synced), "syncfs" in synced) == (calls, not unwritten_bytes)
+    synced.clear()
+    bulk_sync.sync_counted_tree(tmp_path, bulk_sync.MANY_FILES, 0)
+    assert (len(synced), "syncfs" in synced) == (calls, not unwritten_bytes)

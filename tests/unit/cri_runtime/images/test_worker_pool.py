@@ -106,6 +106,17 @@ def children() -> list[int]:
     return pids
 
 
+@pytest.mark.parametrize(("last", "size"), [("c", 5), ("a/b", 2), ("a", 2)])
+async def test_the_recorded_size_omits_links_and_replaced_files(
+    store: ImageStore, tar: Make, e: Make, last: str, size: int
+) -> None:
+    link = e("link", type=tarfile.LNKTYPE, linkname="big")
+    held = PausedUnpack(store, tar(e("big", LARGE), link, e("a/b", b"123"), e(last, b"45")))
+    held.go.set()
+    await held.run()
+    assert [snapshot.file_bytes for snapshot in store.snapshots.all()] == [len(LARGE) + size]
+
+
 async def test_a_killed_process_is_replaced(store: ImageStore, tar: Make, e: Make) -> None:
     held = PausedUnpack(store, tar(e("big", LARGE), e("a/b", b"x")), kills=1)
     held.go.set()
