@@ -23,8 +23,8 @@ FLOWS_MAX = 1024
 """The maximum number of UDP flows per port. Beyond that, the least recently used one is closed."""
 PAUSE_S = 0.2
 """How long to stop accepting connections after an error."""
-RETRY_S = 0.02
-"""The pause between attempts to connect to a server that is starting."""
+RETRY_S = 0.01
+"""The pause between attempts to connect to a server that is starting. It also delays the reset of a port probe."""
 
 Endpoint = tuple[str, int]
 
