@@ -8,7 +8,7 @@ in the container  on the node  on the host
 ================  ===========  ====================
 user 1000         0            the host user
 root              1000         a subordinate ID
-any other         the same     other subordinate IDs
+any other         the same     subordinate IDs
 ================  ===========  ====================
 
 The image's files must keep their owners, so the container runs on copies of the layers with the same exchange

@@ -154,9 +154,6 @@ class Context(GlobalFlags):
         A list command does not start one if none has ever run there, or if the current context belongs to another
         cluster: it prints a message and raises Failure.
         """
-        from ctl.client.images.docker_contexts import warn_about_ignored_settings
-
-        warn_about_ignored_settings(f"{self._run}/docker.sock")
         if explicit := self._explicit_runtime:
             return explicit
         path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET
@@ -174,9 +171,14 @@ class Context(GlobalFlags):
 
         return ensure_runtime(self.layout)
 
+    @property
+    def engine_socket(self) -> str:
+        """The Docker Engine API socket of the state directory."""
+        return f"{self._run}/docker.sock"
+
     def listening_engine_socket(self) -> str:
         """The Docker Engine API socket if the state directory's runtime is selected and listens on it; else empty."""
-        path = f"{self._run}/docker.sock"
+        path = self.engine_socket
         return path if self._explicit_runtime in ("", f"unix://{self._run}/cri.sock") and is_listening(path) else ""
 
     def note_other_state_dir(self) -> bool:

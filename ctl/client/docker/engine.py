@@ -31,8 +31,8 @@ URL_SAFE = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ01234
 def connect(context: Context, is_listing: bool = False) -> Client:
     """Return a client for the engine that the global flags select. Starts the runtime and the engine if they are not
     running, with the exceptions of ``Context.ensure_runtime``."""
+    warn_about_ignored_settings(context.engine_socket)
     if path := context.listening_engine_socket():
-        warn_about_ignored_settings(path)
         return Client(path)
     endpoint = context.ensure_runtime(is_listing)
     from ctl.client.docker.activation import ensure_engine

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ctl.client.images.client import images_at
+from ctl.client.images.docker_contexts import warn_about_ignored_settings
 from ctl.lib.errors import RpcErrorTranslator
 from ctl.lib.parsing import cli
 from knarr.rpc.blocking_client import run_blocking
@@ -31,6 +32,7 @@ def image_command(
 
     def decorate(function: Callable[..., Coroutine[Any, Any, Names]]) -> cli.Command:
         def command(context: Context, /, **values: dict[str, Any]) -> None:
+            warn_about_ignored_settings(context.engine_socket)
             endpoint = context.ensure_runtime(is_listing)
             names = run_blocking(_run(function, endpoint, {**values, "cluster": context} if with_cluster else values))
             if names and (others := context.neighbors()):
