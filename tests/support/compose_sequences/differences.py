@@ -106,6 +106,13 @@ def _has_nothing_to_share(outcome: Outcome) -> bool:
     return bool(match) and not any(name.startswith(f"{match[1]}-") for name, _ in outcome.expected_state)
 
 
+def _shares_with_first_replica(outcome: Outcome) -> bool:
+    web = outcome.step.file["services"]["web"]
+    shares = web.get("network_mode") == "service:db" or "db" in web.get("volumes_from", ())
+    replicas = {name for name, _ in outcome.expected_state if re.fullmatch(r"db-\d+", name)}
+    return shares and len(replicas) > 1 and all(name.startswith(("web", "named")) for name, _ in outcome.differences)
+
+
 def _builds_dependencies(outcome: Outcome) -> bool:
     return outcome.step.words[0] in ("create", "scale") and "No such image" in outcome.expected_result.stderr
 
@@ -118,6 +125,7 @@ DOCUMENTED: dict[str, Callable[[Outcome], bool]] = {
     "shares the network namespace of one is restarted": _restarts_joined_container,
     "of a service that has no container": _has_nothing_to_share,
     "`--no-deps` does not create or recreate": _skips_resources_of_dependencies,
+    "always shares those of the first": _shares_with_first_replica,
     "build every missing image": _builds_dependencies,
     "starts in a network that was removed and created again": _finds_network_by_name,
     "the same edit adds it to a service or removes it from one": _releases_changed_resource,
