@@ -12,7 +12,7 @@ from typing import Protocol
 from proxy.ingress import paths
 from proxy.ingress.access import Access
 from proxy.ingress.filters import Filter
-from proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders, split_lines, value_of
+from proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders, value_of
 from proxy.ingress.messages import HOST, SWITCHING, LocalResponse, Request, Response, prepare
 from proxy.ingress.patterns import MatchTimeout
 from proxy.ingress.routes import Route, Router
@@ -241,7 +241,7 @@ class Exchange:
         if not self._filters:
             return response
         upgrades = response.status == SWITCHING
-        original = split_lines(response.headers.end_to_end(upgrades))
+        original = response.headers.end_to_end(upgrades)
         headers = self._filter_headers(original)
         if headers is original:
             return response

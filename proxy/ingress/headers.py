@@ -40,11 +40,12 @@ _ANY_HEAD = re.compile(rb"[\r\n]*+.*?\n\r?\n", re.DOTALL)
 class Headers:
     """The headers of a message, in their order. Immutable."""
 
-    __slots__ = ("_entries", "_forwardable", "control", "text")
+    __slots__ = ("_entries", "_forwardable", "_text", "control")
+    _CONTROL_NAME: ClassVar[re.Pattern[bytes]]
     _CONTROL_LINE: ClassVar[re.Pattern[bytes]]
 
     def __init__(self, text: bytes = b"") -> None:
-        self.text = text
+        self._text = text
         self.control: dict[bytes, list[bytes]] = {}
         """The values of the headers that the proxy reads or drops, by their names in lower case."""
         self._entries: list[Header] | None = None
@@ -62,34 +63,46 @@ class Headers:
 
     @classmethod
     def of(cls, entries: Iterable[Header]) -> Self:
-        """Create a block from headers whose names and values are valid."""
-        entries = list(entries)
-        headers = cls(serialize(entries))
-        headers._entries = entries
+        """Wrap single headers, as HTTP/2 and filters have them. They are joined into a block only on demand."""
+        headers, is_control = cls(), cls._CONTROL_NAME.fullmatch
+        headers._entries = list(entries)
+        for _, value, name in headers._entries:
+            if is_control(name):
+                headers.control.setdefault(name, []).append(value)
         return headers
+
+    @property
+    def text(self) -> bytes:
+        """All headers as a block."""
+        return self._text or serialize(self)
 
     def __iter__(self) -> Iterator[Header]:
         if self._entries is None:
-            self._entries = split_lines(self.text)
+            self._entries = split_lines(self._text)
         return iter(self._entries)
 
-    def end_to_end(self, upgrades: bool = False) -> bytes:
-        """Return the lines for the next recipient, with "upgrade" if the connection switches protocols."""
-        values = self.control.get(b"connection")
-        if not upgrades and values in SIMPLE_CONNECTION_VALUES:
+    def end_to_end(self, upgrades: bool = False) -> list[Header]:
+        """Return the headers for the next recipient, with "upgrade" if the connection switches protocols."""
+        dropped = self.control.keys() - END_TO_END
+        if values := self.control.get(b"connection"):
+            dropped |= {token.strip().lower() for value in values for token in value.split(b",")} - END_TO_END
+            if upgrades:
+                dropped.discard(b"upgrade")
+        return [entry for entry in self if entry[2] not in dropped]
+
+    def end_to_end_text(self, upgrades: bool = False) -> bytes:
+        """Return :meth:`end_to_end` as a block."""
+        if self._text and not upgrades and self.control.get(b"connection") in SIMPLE_CONNECTION_VALUES:
             return self._forwardable
-        named = {token.strip().lower() for value in values or () for token in value.split(b",")}
-        dropped = (named | self.control.keys()) - END_TO_END
-        if upgrades and values:
-            dropped.discard(b"upgrade")
-        return serialize(entry for entry in self if entry[2] not in dropped)
+        return serialize(self.end_to_end(upgrades))
 
 
 class RequestHeaders(Headers):
     """The headers of a request."""
 
     __slots__ = ()
-    _CONTROL_LINE = re.compile(rb"\n(host|content-length|%b|%b): .*" % (HOP_BY_HOP, FORWARDED))
+    _CONTROL_NAME = re.compile(rb"host|content-length|%b|%b" % (HOP_BY_HOP, FORWARDED))
+    _CONTROL_LINE = re.compile(rb"\n(%b): .*" % _CONTROL_NAME.pattern)
 
     @property
     def host(self) -> bytes:
@@ -101,7 +114,8 @@ class ResponseHeaders(Headers):
     """The headers of a response."""
 
     __slots__ = ()
-    _CONTROL_LINE = re.compile(rb"\n(content-length|%b): .*" % HOP_BY_HOP)
+    _CONTROL_NAME = re.compile(rb"content-length|%b" % HOP_BY_HOP)
+    _CONTROL_LINE = re.compile(rb"\n(%b): .*" % _CONTROL_NAME.pattern)
 
 
 def extract_block(data: bytes, parser_type: type[HttpRequestParser | HttpResponseParser]) -> tuple[bytes, int]:

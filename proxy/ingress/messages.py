@@ -123,7 +123,7 @@ def _backend_lines(request: Request, client: str, scheme: bytes) -> bytes:
     headers = request.headers
     if request.is_prepared:
         return headers.text
-    return headers.end_to_end(request.upgrades) + _forwarded_lines(client, headers.host, scheme)
+    return headers.end_to_end_text(request.upgrades) + _forwarded_lines(client, headers.host, scheme)
 
 
 @lru_cache(maxsize=64)
@@ -145,20 +145,23 @@ def request_head(request: Request, client: str, scheme: bytes, more: bytes = b""
 
 def request_fields(request: Request, client: str, scheme: bytes) -> list[tuple[bytes, bytes]]:
     """The headers of a request for a backend that speaks HTTP/2: names in lower case, and values."""
-    headers = split_lines(_backend_lines(request, client, scheme))
+    if request.is_prepared:
+        headers = list(request.headers)
+    else:
+        headers = request.headers.end_to_end() + split_lines(_forwarded_lines(client, request.headers.host, scheme))
     return [(name, value) for _, value, name in headers if name not in (b"host", b"upgrade")]
 
 
 def response_fields(response: Response) -> list[tuple[bytes, bytes]]:
     """The headers of a response for a client that speaks HTTP/2: names in lower case, and values."""
-    return [(name, value) for _, value, name in split_lines(response.headers.end_to_end())]
+    return [(name, value) for _, value, name in response.headers.end_to_end()]
 
 
 def response_head(response: Response, more: bytes = b"") -> bytes:
     """Build a response's head for the client. ``more``: lines to add."""
     if upgrades := response.status == SWITCHING:
         more += UPGRADE
-    lines = response.headers.end_to_end(upgrades)
+    lines = response.headers.end_to_end_text(upgrades)
     return b"HTTP/1.1 %d %b\r\n%b%b\r\n" % (response.status, response.reason, lines, more)
 
 

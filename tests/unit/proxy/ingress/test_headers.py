@@ -48,9 +48,10 @@ DROPPED = [b"TE: trailers\r\n", b"Keep-Alive: \r\n", b"X_Forwarded_For: a: b\r\n
 def test_headers_are_dropped_at_any_position(connection: list[bytes], data: st.DataObject) -> None:
     lines = data.draw(st.permutations(KEPT + DROPPED + connection))
     headers = RequestHeaders(b"".join(lines))
-    assert headers.end_to_end() == b"".join(line for line in lines if line in KEPT)
+    assert headers.end_to_end_text() == b"".join(line for line in lines if line in KEPT)
+    assert RequestHeaders.of(headers).end_to_end_text() == headers.end_to_end_text()
     assert headers.host == b"A.test"
 
 
 def test_a_response_keeps_forwarded_headers() -> None:
-    assert ResponseHeaders(b"X-Forwarded-For: a\r\nKeep-Alive: 1\r\n").end_to_end() == b"X-Forwarded-For: a\r\n"
+    assert ResponseHeaders(b"X-Forwarded-For: a\r\nKeep-Alive: 1\r\n").end_to_end_text() == b"X-Forwarded-For: a\r\n"
