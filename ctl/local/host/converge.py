@@ -18,6 +18,7 @@ from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import reserve
 from ctl.local.state.settings import write_settings
 from knarr.files import replace_file
+from knarr.tasks import shielded
 
 HEALTH_DEADLINE_S = 360.0
 """The timeout for a component that hangs; one that exits is reported at once. Waits for CPU or disk do not count."""
@@ -130,8 +131,8 @@ async def converge(
         async with asyncio.TaskGroup() as tasks:
             for component in supervisor_client.in_load_order(desired):
                 if component in absent:
-                    async with fork_server:
-                        await supervisor_client.load(component, layout)
+                    async with fork_server:  # if it were still importing, it would outlive a failed start
+                        await shielded(supervisor_client.load(component, layout))
                 tasks.create_task(_bring_up(component, start if component in absent else None, layout, ready, report))
                 await asyncio.sleep(0)  # it starts now if it can, and initializes while the next one is loaded
         names = [running.component.name for running in started]
