@@ -10,8 +10,8 @@ from typing import Any
 from urllib.parse import quote_plus
 
 from cri_runtime.engine.filters import regex_search
+from knarr import inotify
 from knarr.crilog import Formatter, parse
-from knarr.linux import inotify
 from knarr.logreader import LogReader
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.tasks import race
