@@ -76,7 +76,7 @@ api:
     ^wording .*(Syntax error|reference to '(cel|jsonpatch\S+|sign)'|must be a JSON object|valid URL|map\[v1\.QualifiedName\])
   reason: These messages come from Go's parsers.
 - match: >-
-    ^wording \w+ (Custom.*(crew\.type|crew\.minimum|preserveUnknownFields)|ResourceSlice .*perDeviceNodeSelection) 
+    ^wording \w+ (Custom.*(crew\.type|crew\.minimum|preserveUnknownFields)|ResourceSlice .*perDeviceNodeSelection)
   reason: knarr's message is shorter.
 - match: >-
     ^warnings .*: knarr \[\], .*(IPv6 CIDR value|driver names should be lowercase)
