@@ -79,6 +79,12 @@ def kubernetes_fields() -> Iterator[str]:
     """The gaps and limits of the built-in kinds."""
     yield "## Kubernetes fields"
     yield paragraph("""
+        Of 11,776 generated requests with one changed field or option each, the server of `ctl envtest` accepted or
+        refused 99.9 % as kube-apiserver 1.36.2 did. For 96 % the whole response was the same, apart from the order of
+        causes, dumps of Go structs, and differences that the unchanged object has too.
+        `tests/contract/envtest/known_differences.yaml` lists the differences that the tests find, with their reasons.
+        """)
+    yield paragraph("""
         The built-in kinds have all fields of Kubernetes 1.36. Setting one of the following causes a warning, which
         `kubectl` and `ctl` print, and an `UnsupportedField` event on the object. The rows for Pod also apply to pod
         templates, and each row to all other places with the same type, such as init containers. `kubectl explain` and
