@@ -233,7 +233,7 @@ async def test_the_conversion_webhook_configuration_is_validated(client: Client,
         await client.create(crd)
     crd = converter.definition()
     crd.spec.conversion.strategy = "None"
-    with pytest.raises(errors.Invalid, match=r"spec.conversion.webhook: Forbidden"):
+    with pytest.raises(errors.Invalid, match=r"spec.conversion.webhookClientConfig: Forbidden"):
         await client.create(crd)
 
 
