@@ -14,10 +14,10 @@ from pathlib import Path
 from runpy import run_path
 
 if __name__ == "__main__":  # first, because another package of the same name may shadow an import below
-    run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos", "raftstore")
+    run_path(str(Path(__file__).parents[1] / "knarr/installation/shadowing.py"))["check"]("protos", "raftstore")
     gc.disable()  # imports create no garbage, and the collections would take a tenth of the start time
 
-from knarr.portable import exit_unless_linux
+from knarr.installation.portable import exit_unless_linux
 from knarr.rpc.serving import add_flags, configure_logging, run
 
 POLL_S = 0.01

@@ -11,11 +11,11 @@ from contextlib import aclosing, suppress
 from typing import Any
 
 from control.relay import StreamFailed, exit_of
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams.client import unverified_tls
 from knarr.streams.spdy.codec import Data, GoAway, Reset
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from knarr.streams.spdy.link import SpdyLink
-from knarr.tasks import cancel_and_wait
 from protos.knarr import stream_pb2 as pb
 
 COMMAND, FORWARD = "v4.channel.k8s.io", "portforward.k8s.io"

@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams import bearer
 from knarr.streams.transport import LosslessProtocol, flush, in_background, send
-from knarr.tasks import cancel_and_wait
 
 CHUNK_BYTES = 64 << 10
 READ_AHEAD_BYTES = 4 << 20

@@ -8,8 +8,8 @@ from pathlib import Path
 from runpy import run_path
 
 if __name__ == "__main__":  # before the imports: another installed package may shadow "protos"
-    run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos")
-    from knarr.portable import exit_unless_linux
+    run_path(str(Path(__file__).parents[1] / "knarr/installation/shadowing.py"))["check"]("protos")
+    from knarr.installation.portable import exit_unless_linux
 
     exit_unless_linux("the container runtime")
 
@@ -17,8 +17,8 @@ from cri_runtime.daemon import Config, check_platform, serve
 from cri_runtime.network.bridge import CLUSTER_CIDRS
 from cri_runtime.pod.cdi import DIRECTORIES
 from cri_runtime.teardown import teardown
+from knarr.formats.units import parse_size
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
-from knarr.units import parse_size
 
 
 def parser() -> argparse.ArgumentParser:

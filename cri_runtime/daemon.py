@@ -47,13 +47,13 @@ from cri_runtime.service.metrics import RuntimeMetrics
 from cri_runtime.service.pods import PodsService
 from cri_runtime.service.runtime import Components, RuntimeService
 from cri_runtime.service.streaming import StreamingServer
-from knarr.disk_reserve import fill_reserve, make_room
-from knarr.files import make_directory
+from knarr.concurrency.tasks import in_thread, start_task
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import make_top
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import running
-from knarr.tasks import in_thread, start_task
+from knarr.storage.disk_reserve import fill_reserve, make_room
+from knarr.storage.files import make_directory
 from protos.cri import runtime_pb2_grpc
 from protos.knarr import pods_pb2_grpc
 

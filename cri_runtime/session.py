@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from typing import Protocol
 
-from knarr.subprocesses import wait_readable
+from knarr.processes.subprocesses import wait_readable
 
 DISCARD_PAUSE_S = 0.002
 """The pause after each chunk of discarded output, so that a process that writes endlessly takes little CPU time."""

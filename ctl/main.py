@@ -189,7 +189,7 @@ class _Root(Group):
         """Outside Linux, raises CtlError for ``LINUX_COMMANDS``, whose modules cannot even be imported there."""
         if name in LINUX_COMMANDS and sys.platform != "linux":
             from ctl.lib.errors import CtlError
-            from knarr.portable import needs_linux
+            from knarr.installation.portable import needs_linux
 
             raise CtlError(needs_linux(f"'ctl {name}'"))
         return super().find(name)
@@ -212,7 +212,7 @@ def run(words: Sequence[str]) -> Any:
 
         return echo(complete_legacy(ROOT, SECTIONS), nl=False)
     if "--version" in words[:1]:
-        from knarr.release import release
+        from knarr.installation.release import release
 
         return echo(f"ctl version {release()} (knarr)")
     try:

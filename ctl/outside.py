@@ -10,9 +10,9 @@ from pathlib import Path
 
 from cri_runtime.linux.namespace import setns
 from ctl.local.host.port_forwarder.forwarder import serve
-from knarr import process
 from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWUSER
+from knarr.processes import process
 
 
 def main(keeper_pid: int, report: Path) -> None:

@@ -37,9 +37,9 @@ from ctl.client.config_source import kubeconfig_env_files
 from ctl.client.context import Context
 from ctl.lib.parsing.parser import read
 from ctl.main import ROOT, exit_code_of
-from knarr.forks import has_changed, module_mtimes
 from knarr.linux import procfs
 from knarr.linux.compat import pidfd_open
+from knarr.processes.forks import has_changed, module_mtimes
 
 IDLE_S = 300
 MODULES = (

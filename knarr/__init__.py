@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from ctl.lib.errors import CtlError as CtlError
     from ctl.testkit.cluster import TemporaryCluster as TemporaryCluster
     from ctl.testkit.namespace import Namespace as Namespace
-    from knarr.leniencies import PortabilityWarning as PortabilityWarning
+    from knarr.containers.leniencies import PortabilityWarning as PortabilityWarning
 
 _LAZY_MODULES = {
     "Client": "control.client",
     "Cluster": "ctl.lab.cluster",
     "CtlError": "ctl.lib.errors",
     "Namespace": "ctl.testkit.namespace",
-    "PortabilityWarning": "knarr.leniencies",
+    "PortabilityWarning": "knarr.containers.leniencies",
     "TemporaryCluster": "ctl.testkit.cluster",
 }
 __all__ = ["Client", "Cluster", "CtlError", "Namespace", "PortabilityWarning", "TemporaryCluster"]
@@ -32,7 +32,7 @@ def __getattr__(name: str) -> "Any":
         raise AttributeError(f"module 'knarr' has no attribute {name!r}")
     from importlib import import_module
 
-    from knarr.shadowing import import_from_ctl
+    from knarr.installation.shadowing import import_from_ctl
 
     module = _LAZY_MODULES[name]
     value = globals()[name] = getattr((import_from_ctl if module.startswith("ctl.") else import_module)(module), name)

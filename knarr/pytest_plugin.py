@@ -148,7 +148,7 @@ def knarr(knarr_session: api.TemporaryCluster, request: pytest.FixtureRequest) -
 @pytest.fixture
 def knarr_env(knarr: api.Namespace) -> Iterator[api.Namespace]:
     """``knarr``, with KUBECONFIG and DOCKER_HOST set for client libraries and child processes."""
-    from knarr.shadowing import import_from_ctl
+    from knarr.installation.shadowing import import_from_ctl
 
     with import_from_ctl("ctl.testkit.environment").client_environment(knarr.env):
         yield knarr

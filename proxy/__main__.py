@@ -7,8 +7,8 @@ from pathlib import Path
 from runpy import run_path
 
 if __name__ == "__main__":  # first, because another installed package may shadow the imports below
-    run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos", "control")
-    from knarr.portable import exit_unless_linux
+    run_path(str(Path(__file__).parents[1] / "knarr/installation/shadowing.py"))["check"]("protos", "control")
+    from knarr.installation.portable import exit_unless_linux
 
     exit_unless_linux("the service proxy")
 

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, Protocol
 
-from knarr import ranges
 from knarr.linux.netlink import NetlinkError
-from knarr.ranges import Ranges
+from knarr.network import ranges
+from knarr.network.ranges import Ranges
 from proxy.kernel.table import KernelTable
 from proxy.planning.balancer import Backend, Policy
 from proxy.planning.services import ANY_IPV4, Listener

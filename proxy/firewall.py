@@ -18,10 +18,10 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Self
 
+from knarr.concurrency.tasks import in_thread
 from knarr.linux import nft
 from knarr.linux.firewall import kernel, marks, packets, ruleset
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
-from knarr.tasks import in_thread
 
 log = logging.getLogger(__name__)
 

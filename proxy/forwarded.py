@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from control.api import meta
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 from protos.k8s.core_v1_pb2 import Service
 from proxy.planning.services import plan_listeners
 from proxy.userspace.conflicts import Report

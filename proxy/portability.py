@@ -3,7 +3,7 @@
 import time
 
 from control.client.events import EventRecorder
-from knarr.leniencies import Leniency
+from knarr.containers.leniencies import Leniency
 from protos.k8s.core_v1_pb2 import Service
 
 INTERVAL_S = 30.0

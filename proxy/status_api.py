@@ -4,7 +4,7 @@ from collections import Counter
 
 import grpc
 
-from knarr.metrics import Text
+from knarr.processes.metrics import Text
 from protos.knarr import proxy_pb2, proxy_pb2_grpc
 from proxy.userspace.dataplane import BackendStatus, DataPlane, ListenerStatus
 from proxy.userspace.sockets import host_port

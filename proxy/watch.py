@@ -19,8 +19,8 @@ from control.api.gateway.names import is_gateway_service
 from control.api.networking.hostnames import most_specific
 from control.client import Client, Informer
 from control.client.events import EventRecorder
-from knarr.clock import until_tick
-from knarr.leniencies import Leniency
+from knarr.concurrency.clock import until_tick
+from knarr.containers.leniencies import Leniency
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
 from protos.k8s.core_v1_pb2 import Endpoints, Service

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from ipaddress import ip_network
 from typing import Any
 
-from knarr.process import raise_open_file_limit
+from knarr.processes.process import raise_open_file_limit
 from proxy.planning.balancer import Backend, Balancer, Policy
 from proxy.userspace.reactor import Reactor
 from proxy.userspace.sockets import listen

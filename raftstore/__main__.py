@@ -8,10 +8,10 @@ from pathlib import Path
 from runpy import run_path
 from typing import Any
 
-from knarr.units import duration_s
+from knarr.formats.units import duration_s
 
 if __name__ == "__main__":  # before any import that an installed package of the same name could shadow
-    run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos")
+    run_path(str(Path(__file__).parents[1] / "knarr/installation/shadowing.py"))["check"]("protos")
 
 from knarr.rpc.serving import TLS, add_flags, configure_logging, run
 from raftstore import limits

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
-from knarr.tasks import in_executor
+from knarr.concurrency.tasks import in_executor
 from raftstore import limits, snapshot
 from raftstore.errors import DISK_FULL, DiskFull
 from raftstore.logwriter import LogWriter

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from knarr.formats.units import duration_s
 from knarr.rpc.serving import TLS
-from knarr.units import duration_s
 from protos.etcd.rpc_pb2 import Member
 from raftstore import limits, membership
 from raftstore.auth.tokens import SIMPLE_TTL_S, SimpleTokens, Tokens

@@ -24,9 +24,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from knarr.files import sync_directory
-from knarr.metrics import Histogram
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
+from knarr.processes.metrics import Histogram
+from knarr.storage.files import sync_directory
 from protos.etcd import rpc_pb2 as pb
 from protos.knarr import raft_pb2
 from raftstore import command, limits

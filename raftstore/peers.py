@@ -17,9 +17,9 @@ from typing import IO, Any, TypeVar
 
 import grpc
 
+from knarr.concurrency.tasks import start_task
 from knarr.rpc.http2 import OutgoingStream, open_stream
 from knarr.rpc.serving import open_channel
-from knarr.tasks import start_task
 from protos.etcd.rpc_pb2 import Member as MemberInfo
 from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc

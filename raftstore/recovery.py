@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from knarr.files import make_directory
+from knarr.storage.files import make_directory
 from raftstore.config import Config
 from raftstore.errors import MemberRemoved, StorageError
 from raftstore.membership import encode_context

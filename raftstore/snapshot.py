@@ -17,7 +17,7 @@ from struct import Struct
 
 import lmdb
 
-from knarr.files import sync_directory
+from knarr.storage.files import sync_directory
 from protos.etcd.kv_pb2 import KeyValue
 from raftstore import command
 from raftstore.auth.tokens import SimpleTokens

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from knarr import portable
+from knarr.installation import portable
 
 
 class Ticker:

@@ -21,7 +21,7 @@ from ctl.lib.parsing import cli
 from ctl.main import ROOT
 from ctl.projects.compose import supported_keys as compose
 from ctl.projects.compose.project import RESOURCES
-from knarr.leniencies import UNREPORTED, Leniency
+from knarr.containers.leniencies import UNREPORTED, Leniency
 
 PAGE = Path(__file__).parents[1] / "docs/compatibility.md"
 WIDTH = 120

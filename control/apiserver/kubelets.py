@@ -20,12 +20,12 @@ from control import spdystreams
 from control.api import errors
 from control.api.formats import times
 from control.relay import StreamFailed
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.linux.addresses import can_bind
 from knarr.rpc.http2.channel import Channel
 from knarr.rpc.serving import open_channel
 from knarr.rpc.tls import TLS, Reloading
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
-from knarr.tasks import cancel_and_wait
 from protos.knarr import node_pb2 as pb
 from protos.knarr import stream_pb2 as stream
 from protos.knarr.insight_pb2 import Span

@@ -57,12 +57,12 @@ from control.apiserver.store.storage import NO_ENCRYPTION
 from control.apiserver.store.webhook_client import WebhookClient
 from control.apiserver.ui.host import Host
 from control.apiserver.ui.server import Authenticate, WebUI
-from knarr.metrics import Text
+from knarr.formats.units import duration_s
+from knarr.processes.metrics import Text
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.metrics_server import render_page as page_of
 from knarr.rpc.serving import TLS, running
 from knarr.rpc.tls import Reloading
-from knarr.units import duration_s
 from protos.etcd.rpc_pb2_grpc import add_MaintenanceServicer_to_server
 from protos.knarr.cluster_pb2_grpc import add_ClusterServicer_to_server
 from raftstore.client import Client

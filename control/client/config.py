@@ -11,9 +11,9 @@ from urllib.parse import quote
 
 from control.api.codec import yaml_documents
 from control.client.kubeconfig import SECTIONS, mark_of, pem_file
+from knarr.formats.text import decode_text
 from knarr.rpc.tls import TLS
-from knarr.text import decode_text
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 if TYPE_CHECKING:
     from control.client.http.login import Login

@@ -9,7 +9,7 @@ from control.api.custom.definitions import kinds_of
 from control.api.kinds import define
 from control.client.client import Client
 from control.client.informer import Informer
-from knarr.tasks import start_task
+from knarr.concurrency.tasks import start_task
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 

@@ -20,9 +20,9 @@ from typing import Any
 from control.api import errors, meta
 from control.api.formats import times
 from control.client.client import Client
-from knarr import portable
-from knarr.clock import until_tick
-from knarr.tasks import cancel_and_wait
+from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import cancel_and_wait
+from knarr.installation import portable
 from protos.k8s.coordination_v1_pb2 import Lease
 
 log = logging.getLogger(__name__)

@@ -16,8 +16,8 @@ from control.api import errors
 from control.api.cluster.events import new_event, reference_to
 from control.api.formats import times
 from control.client.client import Client
-from knarr import leniencies
-from knarr.redaction import redact
+from knarr.containers import leniencies
+from knarr.formats.redaction import redact
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from knarr import portable
+from knarr.installation import portable
 
 EXTENSION = "knarr"
 """The name of knarr's extension. Its fields: ``grpc``, the gRPC address; ``state-dir``, the cluster's directory."""

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from control.client.informer import Informer
-from knarr.tasks import start_task
+from knarr.concurrency.tasks import start_task
 
 
 class LazyInformers:

@@ -15,7 +15,7 @@ from control.api.kinds import by_message
 from control.api.serialization.encode import to_json
 from control.commands.listing import run_inline
 from control.commands.output import json_text
-from knarr.leniencies import WARNING, Leniency
+from knarr.containers.leniencies import WARNING, Leniency
 
 if TYPE_CHECKING:
     from control.api.meta import ApiObject

@@ -26,8 +26,8 @@ from control.client.informer import latest
 from control.client.shared_informer import SharedInformer
 from control.client.watchdog import Steps
 from control.controllers.indexers import SelectorIndex
-from knarr import clock
-from knarr.tasks import start_task
+from knarr.concurrency import clock
+from knarr.concurrency.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import OwnerReference
 

@@ -38,7 +38,7 @@ from control.controllers.workloads.deployment import DeploymentController
 from control.controllers.workloads.disruption import DisruptionController
 from control.controllers.workloads.replicaset import ReplicaSetController, ReplicationManager
 from control.controllers.workloads.statefulset import StatefulSetController
-from knarr.metrics import Text
+from knarr.processes.metrics import Text
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import running
 

@@ -11,7 +11,7 @@ from control.client.informer import latest
 from control.controllers.controller import Controller, Environment
 from control.controllers.workloads.ownership import is_active
 from control.scheduler.affinity import required_fits
-from knarr.leniencies import Leniency
+from knarr.containers.leniencies import Leniency
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import networking_v1_pb2 as networking
 from protos.k8s.storage_v1_pb2 import StorageClass

@@ -13,11 +13,11 @@ from control.envtest.report import report
 def main() -> None:
     """Serve until SIGTERM. envtest first runs ``--help``, so the server is imported only after the flags are parsed."""
     args, warnings = flags.parse(sys.argv[1:])
-    run_path(str(Path(__file__).parents[2] / "knarr/shadowing.py"))["check"]("protos", "raftstore")
+    run_path(str(Path(__file__).parents[2] / "knarr/installation/shadowing.py"))["check"]("protos", "raftstore")
     gc.disable()  # imports create no garbage
     _import_aiohttp()
     from control.envtest.server import serve
-    from knarr.process import configure_logging, run
+    from knarr.processes.process import configure_logging, run
 
     gc.freeze()
     gc.set_threshold(10_000)

@@ -9,8 +9,8 @@ from typing import NoReturn
 
 from control.apiserver.admission import plugins
 from control.envtest.unimplemented import DEFAULT_ONLY, IGNORED, INERT_PLUGINS, REFUSED_PLUGINS, WARNED
-from knarr.release import KUBERNETES_MINOR
-from knarr.units import parse_duration
+from knarr.formats.units import parse_duration
+from knarr.installation.release import KUBERNETES_MINOR
 
 CONTROLLERS_VARIABLE = "KNARR_ENVTEST_CONTROLLERS"
 DEBUG_VERBOSITY = 4

@@ -3,7 +3,7 @@
 ``tests/contract/envtest/test_flags.py`` fails if the real program has one that is neither implemented nor listed here.
 """
 
-from knarr.release import KUBERNETES_MINOR
+from knarr.installation.release import KUBERNETES_MINOR
 
 _AUDIT_TUNING = (
     *("batch-buffer-size", "batch-max-size", "batch-max-wait", "batch-throttle-burst", "batch-throttle-enable"),

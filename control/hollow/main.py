@@ -17,8 +17,8 @@ from control.kubelet.decisions.cri_config import Node
 from control.kubelet.node.machine import Machine, parse_capacity, with_capacity
 from control.kubelet.node.nodestatus import Identity
 from control.kubelet.shared_state import Services
+from knarr.concurrency.tasks import start_task
 from knarr.rpc.serving import new_server, running
-from knarr.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 
 FIRST_ADDRESS, ADDRESSES_PER_NODE = 0xC6120000, 128

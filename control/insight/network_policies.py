@@ -13,7 +13,7 @@ from control.insight import addresses
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Finding, because, count, join_names, namespace_flag, object_arg
-from knarr import ranges
+from knarr.network import ranges
 from protos.k8s import core_v1_pb2 as core
 
 CLIENTS_MAX = 100

@@ -22,7 +22,7 @@ from control.insight.formatting import (
 )
 from control.insight.pod_subject import PodSubject
 from control.insight.shared import programs
-from knarr.image_names import has_host
+from knarr.containers.image_names import has_host
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 

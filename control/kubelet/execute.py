@@ -53,8 +53,8 @@ from control.kubelet.storage import exclusive, nfs
 from control.kubelet.storage.envfiles import read_env_files
 from control.kubelet.storage.volumes import referenced_objects, refuse_block_volumes
 from control.kubelet.tokens import Tokens
-from knarr.stop_plan import MIN_GRACE_S
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
+from knarr.containers.stop_plan import MIN_GRACE_S
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.node_v1_pb2 import RuntimeClass

@@ -22,9 +22,9 @@ from control.kubelet.shared_state import Services
 from control.kubelet.staticpods import StaticPods
 from control.kubelet.storage.provisioner import Provisioner
 from control.kubelet.worker import PodWorker
-from knarr import clock
-from knarr.leniencies import Leniency
-from knarr.tasks import start_task
+from knarr.concurrency import clock
+from knarr.concurrency.tasks import start_task
+from knarr.containers.leniencies import Leniency
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)

@@ -44,8 +44,8 @@ from control.kubelet.storage.csi.mounter import Mounter
 from control.kubelet.storage.csi.plugins import Plugins
 from control.kubelet.storage.provisioner import Provisioner
 from control.kubelet.storage.volumes import Volumes
+from knarr.installation.release import release
 from knarr.linux import resolver
-from knarr.release import release
 from knarr.rpc.serving import TLS, running, shared_server
 from knarr.rpc.shared_port import Load
 from protos.cri import runtime_pb2 as cri

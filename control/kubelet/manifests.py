@@ -14,7 +14,7 @@ from control.api.serialization.documents import yaml_documents
 from control.api.storage import claims
 from control.api.validation import validate
 from control.kubelet.storage.volumes import referenced_objects
-from knarr.text import decode_text
+from knarr.formats.text import decode_text
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -15,7 +15,7 @@ from control.api import meta
 from control.api.pods.staticpods import MIRROR, is_mirror
 from control.client import Client, errors
 from control.kubelet.worker import PodWorker
-from knarr.tasks import start_task
+from knarr.concurrency.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)

@@ -11,9 +11,9 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.files import make_directory, replace_file
 from knarr.linux import procfs
 from knarr.linux.privileges import PRIVILEGES
+from knarr.storage.files import make_directory, replace_file
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

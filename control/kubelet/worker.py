@@ -56,7 +56,7 @@ from control.kubelet.shared_state import PodState, Services
 from control.kubelet.storage.csi.mounter import DriverError
 from control.kubelet.storage.volumes import referenced_objects
 from control.kubelet.tokens import required_tokens
-from knarr.tasks import in_thread, start_task
+from knarr.concurrency.tasks import in_thread, start_task
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)

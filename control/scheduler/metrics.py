@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from knarr.metrics import Histogram, Text
+from knarr.processes.metrics import Histogram, Text
 
 
 class SchedulerMetrics:

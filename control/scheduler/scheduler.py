@@ -28,7 +28,7 @@ from control.scheduler.preemptor import Preemptor
 from control.scheduler.queue import Queue
 from control.scheduler.storage import Storage
 from control.scheduler.volume_binder import VolumeBinder
-from knarr.tasks import start_task
+from knarr.concurrency.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:

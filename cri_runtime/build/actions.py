@@ -30,11 +30,11 @@ from cri_runtime.images.layers.tree import Stack, Tree, split
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import Platform, chain_ids
 from cri_runtime.linux.binfmt import can_run
-from knarr import single_id
+from knarr.concurrency.tasks import in_thread
+from knarr.containers import single_id
 from knarr.linux import resolver
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
-from knarr.tasks import in_thread
 
 _NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m cri_runtime"
 _FOREIGN_ARCHITECTURE = (

@@ -21,11 +21,11 @@ from cri_runtime.images.errors import ImageError
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import Descriptor, dump, parse_descriptor
-from knarr.files import make_directory, replace_file, sync_directory
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import disk_usage, remove_tree
-from knarr.tasks import in_thread
+from knarr.storage.files import make_directory, replace_file, sync_directory
 
 
 @dataclass(frozen=True)

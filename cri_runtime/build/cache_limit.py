@@ -12,7 +12,7 @@ from cri_runtime.build.cache import BuildCache, CacheMounts
 from cri_runtime.build.context_cache import ContextCache
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.store import ImageStore
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 
 log = logging.getLogger(__name__)
 

@@ -30,8 +30,8 @@ from cri_runtime.images.oci.manifest import (
 from cri_runtime.images.oci.reference import normalize
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import ImageStore
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.id_swap import NO_SWAP, IdSwap
-from knarr.tasks import in_thread
 
 CHANGES = (
     *("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME"),

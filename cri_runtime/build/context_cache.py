@@ -27,9 +27,9 @@ from typing import Any, TypeVar
 from cri_runtime.build.errors import BuildError
 from cri_runtime.images.layers.unpack import Limits
 from cri_runtime.images.oci.digest import Digest
-from knarr.files import make_directory, replace_file
+from knarr.installation.portable import boot_id
 from knarr.linux.trees import disk_usage, remove_tree
-from knarr.portable import boot_id
+from knarr.storage.files import make_directory, replace_file
 
 FORMAT = 1
 CONTEXT_LIMITS = Limits(free_bytes=1 << 42)

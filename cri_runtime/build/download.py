@@ -10,9 +10,9 @@ from cri_runtime.images.client.remote import Session
 from cri_runtime.images.errors import ContentMismatch, InvalidDigest, RegistryError
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.store import ImageStore
-from knarr.http_proxy import split_login
-from knarr.redaction import redact
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
+from knarr.formats.redaction import redact
+from knarr.network.http_proxy import split_login
 
 _CHUNK_BYTES = 1 << 20
 _COMPRESSED_SUFFIXES = (".gz", ".tgz", ".taz", ".svgz")

@@ -30,8 +30,8 @@ from cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, 
 from cri_runtime.images.oci.reference import Reference, normalize
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import Hold, ImageStore
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.trees import remove_tree
-from knarr.tasks import in_thread
 
 Fetch = Callable[[str, Platform, Auth | None], Awaitable[Image]]
 """Pulls an image from a registry, with the given login or the runtime's own."""

@@ -20,8 +20,8 @@ from cri_runtime.build.items import Items, items_from_list
 from cri_runtime.build.request import BuildServices
 from cri_runtime.build.state import CopyFiles, MakeDirectory
 from cri_runtime.images.layers.tree import Rel, Stack, Tree, split
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.trees import remove_tree
-from knarr.tasks import in_thread
 
 _URL_MODE = 0o600
 _FILE_BYTES_MAX = 4 << 20

@@ -13,11 +13,11 @@ from pathlib import Path
 from urllib.parse import parse_qsl
 
 from cri_runtime.build.errors import BuildError
-from knarr import subprocesses
-from knarr.http_proxy import UrlLogin, normalize_proxy, split_login
+from knarr.concurrency.tasks import in_thread
+from knarr.formats.redaction import redact
 from knarr.linux.trees import directories, remove_tree
-from knarr.redaction import redact
-from knarr.tasks import in_thread
+from knarr.network.http_proxy import UrlLogin, normalize_proxy, split_login
+from knarr.processes import subprocesses
 
 _REPOSITORY = re.compile(
     r"(https?://[^#?]+\.git|git://[^#?]+|ssh://[^#?]+|[\w.-]+@[\w.-]+:[^#?]+)(?:\?([^#]*))?(?:#(.*))?\Z"

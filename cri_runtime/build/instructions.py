@@ -15,8 +15,8 @@ from cri_runtime.build.errors import DockerfileError
 from cri_runtime.build.expansion import WordError, split_words
 from cri_runtime.build.mounts import MountError, parse_mount, source_of
 from cri_runtime.build.parser import Dockerfile, Heredoc, Node, parse
-from knarr.redaction import redact
-from knarr.units import parse_duration
+from knarr.formats.redaction import redact
+from knarr.formats.units import parse_duration
 
 NETWORKS = ("default", "none", "host")
 _STAGE_NAME = re.compile(r"[a-z][a-z0-9_.-]*\Z")

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from cri_runtime.images.oci.digest import Digest
-from knarr.units import parse_size
+from knarr.formats.units import parse_size
 
 KINDS = ("bind", "cache", "tmpfs", "secret", "ssh")
 _SHARING = ("shared", "private", "locked")

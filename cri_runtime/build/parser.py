@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 
 from cri_runtime.build.errors import DockerfileError
 from cri_runtime.build.expansion import WordError, split_words
-from knarr.image_names import base_name
-from knarr.text import decode_text
+from knarr.containers.image_names import base_name
+from knarr.formats.text import decode_text
 
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*\Z")
 _KNOWN_DIRECTIVES = ("syntax", "escape", "check")

@@ -34,10 +34,10 @@ from cri_runtime.pod.state import RuntimeState
 from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
 from cri_runtime.shim.spec import Mount, Spec
 from cri_runtime.shim.supervisor import NETNS, SHARED
+from knarr.concurrency.tasks import in_thread, shielded
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
 from knarr.linux.trees import remove_tree
-from knarr.tasks import in_thread, shielded
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.linux.privileges import PRIVILEGES
 from knarr.streams.pump import join_unix
-from knarr.tasks import cancel_and_wait
 
 NAME = "agent"
 

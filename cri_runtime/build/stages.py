@@ -22,7 +22,7 @@ from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import EPOCH, Descriptor, HistoryEntry, ImageConfig, Platform, chain_ids
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import Hold
-from knarr.tasks import gather
+from knarr.concurrency.tasks import gather
 
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
 _EPOCH_DIGITS_MAX = 11  # the year 5138; Python's dates end in 9999

@@ -15,7 +15,7 @@ from cri_runtime.cgroups.base import Join, Usage
 from cri_runtime.cgroups.files import ancestors, read, read_int, subdirectory_names
 from cri_runtime.cgroups.limits import Limits
 from cri_runtime.linux.container_pids import pids_by_container, signal_all
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 from knarr.linux import procfs
 
 WATCH_S = 1.0

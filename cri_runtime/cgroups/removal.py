@@ -7,7 +7,7 @@ import signal
 
 from cri_runtime.cgroups.base import Cgroups
 from knarr.linux import compat
-from knarr.subprocesses import wait_readable
+from knarr.processes.subprocesses import wait_readable
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from cri_runtime.engine import arguments, own_socket
 from cri_runtime.engine.sockets import listen, tls_of
 from cri_runtime.pod.socket_activation import LISTEN_FDS
-from knarr.process import add_flags, configure_logging, run
+from knarr.processes.process import add_flags, configure_logging, run
 
 IDLE_S = 60.0
 

@@ -15,7 +15,7 @@ from typing import Any
 from cri_runtime.engine import stored
 from cri_runtime.engine.errors import Unavailable
 from cri_runtime.engine.filters import Filters
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)
 

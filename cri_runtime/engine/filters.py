@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from datetime import datetime
 
 from cri_runtime.engine.errors import BadRequest
-from knarr.units import parse_duration
+from knarr.formats.units import parse_duration
 
 
 class Filters:

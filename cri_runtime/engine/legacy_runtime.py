@@ -11,8 +11,8 @@ import re
 from pathlib import Path
 
 from cri_runtime.pod.layout import layout_of, move_layer
+from knarr.concurrency.tasks import in_thread
 from knarr.rpc.blocking_client import CallFailed
-from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 from protos.knarr.pods_pb2 import ContainerLayout, StartFailure
 

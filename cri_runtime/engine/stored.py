@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.engine.errors import EngineError
-from knarr.stored_records import NewerFormat, check_version
+from knarr.storage.stored_records import NewerFormat, check_version
 
 VERSION = 1
 """Also the version of records without the field, which earlier releases wrote."""

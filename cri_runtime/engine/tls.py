@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import TypeVar
 
-from knarr.tasks import cancel_and_wait
+from knarr.concurrency.tasks import cancel_and_wait
 
 T = TypeVar("T")
 CHUNK_BYTES = 1 << 16

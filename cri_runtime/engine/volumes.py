@@ -23,11 +23,11 @@ from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFoun
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.model.record import Container
-from knarr.files import make_directory, replace_file, sync_directory
+from knarr.concurrency.tasks import in_thread
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, umount2
 from knarr.linux.trees import disk_usage, remove_tree
-from knarr.tasks import in_thread
+from knarr.storage.files import make_directory, replace_file, sync_directory
 
 DATA, METADATA_FILE = "_data", "volume.json"
 ANONYMOUS = "com.docker.volume.anonymous"

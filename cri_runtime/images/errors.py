@@ -22,7 +22,7 @@
         └── NotInRegistry           it does not have the image or repository
 """
 
-from knarr.redaction import redact
+from knarr.formats.redaction import redact
 
 
 class ImageError(Exception):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import Attachment, Network, PodIdentity, PortMapping
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)
 

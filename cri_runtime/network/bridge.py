@@ -29,13 +29,13 @@ from cri_runtime.network.node import firewall_of, remove_bridge, route_localhost
 from cri_runtime.network.private import PrivateAddresses
 from cri_runtime.network.reservation import SOCKETS_MAX, Endpoint, ReservedPorts
 from cri_runtime.network.types import Attachment, HostNetwork, PodIdentity, PortMapping, Subnet, UserNetwork
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import in_executor, in_thread
 from knarr.linux import forwarding
 from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets
 from knarr.linux.firewall.ruleset import Table
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
-from knarr.tasks import in_executor, in_thread
 
 log = logging.getLogger(__name__)
 

@@ -26,9 +26,9 @@ from cri_runtime.network.cni_config import (
 )
 from cri_runtime.network.errors import ConfigInvalid, KernelRefused, NetworkError, PluginFailed
 from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
-from knarr import subprocesses
-from knarr.files import TEMP_SUFFIX, replace_file
-from knarr.stored_records import from_stored
+from knarr.processes import subprocesses
+from knarr.storage.files import TEMP_SUFFIX, replace_file
+from knarr.storage.stored_records import from_stored
 
 log = logging.getLogger(__name__)
 

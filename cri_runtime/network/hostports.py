@@ -17,13 +17,13 @@ from cri_runtime.linux.links import Address
 from cri_runtime.network.errors import HostPortTaken, NetworkError
 from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, ISOLATE, NODE_PORTS, table_of
 from cri_runtime.network.types import PortMapping
-from knarr.files import TEMP_SUFFIX, replace_file
 from knarr.linux import nft
 from knarr.linux.conntrack import UDP, forget_pod, forget_ports
 from knarr.linux.firewall.plan import TABLE_PREFIX
 from knarr.linux.firewall.ruleset import chains
 from knarr.linux.netlink import Netlink, NetlinkError, Request
-from knarr.stored_records import from_stored
+from knarr.storage.files import TEMP_SUFFIX, replace_file
+from knarr.storage.stored_records import from_stored
 
 PROTOCOLS = {0: 6, 1: 17, 2: 132}
 """CRI's numbers of protocols, and IP's: TCP, UDP, SCTP."""

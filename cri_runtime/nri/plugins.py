@@ -21,7 +21,7 @@ from cri_runtime.pod.errors import PluginRefused, PodError
 from cri_runtime.pod.hooks import Hooks
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord
 from cri_runtime.pod.state import RuntimeState
-from knarr.release import VERSION
+from knarr.installation.release import VERSION
 from protos.cri import nri_pb2 as nri
 from protos.cri import runtime_pb2 as cri
 

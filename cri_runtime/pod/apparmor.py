@@ -11,7 +11,7 @@ import shutil
 
 from cri_runtime.linux import apparmor
 from cri_runtime.pod.errors import InvalidConfig
-from knarr import subprocesses
+from knarr.processes import subprocesses
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

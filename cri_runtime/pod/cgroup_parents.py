@@ -12,7 +12,7 @@ from pathlib import Path
 
 from cri_runtime.cgroups import Cgroups, Limits
 from cri_runtime.cgroups.base import Join
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 _CONTAINER = re.compile(r"[0-9a-f]{64}")
 

@@ -25,12 +25,12 @@ from cri_runtime.pod.validate import validate_container, validate_user_namespace
 from cri_runtime.shim.spec import Hook
 from cri_runtime.shim.status_file import reserve_space
 from cri_runtime.shim.supervisor import SHARED, SHM
-from knarr import stop_plan
+from knarr.concurrency.tasks import in_thread
+from knarr.containers import stop_plan
 from knarr.linux import procfs
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
-from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 from protos.knarr.pods_pb2 import ContainerLayout
 

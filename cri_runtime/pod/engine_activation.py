@@ -21,8 +21,8 @@ from contextlib import suppress
 from cri_runtime.pod.events import Kind, Lagging
 from cri_runtime.pod.socket_activation import LISTEN_FDS
 from cri_runtime.pod.state import RuntimeState
-from knarr.subprocesses import start, wait_for_exit, wait_readable
-from knarr.tasks import start_task
+from knarr.concurrency.tasks import start_task
+from knarr.processes.subprocesses import start, wait_for_exit, wait_readable
 
 log = logging.getLogger(__name__)
 

@@ -21,8 +21,8 @@ from cri_runtime.pod.users import UserRequest, read_from_layers, resolve
 from cri_runtime.session import discard
 from cri_runtime.shim.spawn import set_size
 from cri_runtime.shim.supervisor import NETNS
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.linux.netns import entered, opened
-from knarr.tasks import cancel_and_wait
 
 OUTPUT_MAX = 16 << 20
 """Bytes that ExecSync keeps of each stream; it reads the rest and drops it."""

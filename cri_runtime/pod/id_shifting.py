@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from cri_runtime.shim.spec import UserNamespace
-from knarr.files import sync_directory
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.trees import remove_tree
+from knarr.storage.files import sync_directory
 
 OwnerMap = Callable[[int, int], tuple[int, int]]
 

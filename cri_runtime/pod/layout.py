@@ -6,8 +6,8 @@ from pathlib import Path
 from cri_runtime.pod.id_shifting import copy_atomically
 from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.shim.spec import Spec
-from knarr.files import sync_directory
 from knarr.linux.id_swap import IdSwap
+from knarr.storage.files import sync_directory
 from protos.knarr.pods_pb2 import ContainerLayout
 
 

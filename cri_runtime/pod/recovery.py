@@ -24,9 +24,9 @@ from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.pod.state import Container, RuntimeState, Sandbox, container_name, sandbox_name
 from cri_runtime.shim.status_file import read as read_report
 from cri_runtime.shim.supervisor import NETNS
+from knarr.concurrency.tasks import in_thread, start_task
 from knarr.linux.privileges import may_isolate
 from knarr.linux.trees import remove_tree
-from knarr.tasks import in_thread, start_task
 
 log = logging.getLogger(__name__)
 

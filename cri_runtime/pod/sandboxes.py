@@ -25,10 +25,10 @@ from cri_runtime.pod.shim_client import Supervisor
 from cri_runtime.pod.state import RuntimeState, Sandbox, sandbox_name
 from cri_runtime.pod.validate import has_user_namespace, validate_sandbox
 from cri_runtime.shim.supervisor import NETNS, SHARED
+from knarr.concurrency.tasks import run_all, shielded
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
 from knarr.linux.trees import remove_tree
-from knarr.tasks import run_all, shielded
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

@@ -19,7 +19,7 @@ from cri_runtime.shim.pod_setup import name_of
 from cri_runtime.shim.supervisor import SOCKET, SPARE
 from knarr.linux import compat, procfs
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
-from knarr.subprocesses import wait_readable
+from knarr.processes.subprocesses import wait_readable
 
 log = logging.getLogger(__name__)
 

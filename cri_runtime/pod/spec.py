@@ -22,8 +22,8 @@ from cri_runtime.pod.system_paths import MASKED, READONLY
 from cri_runtime.pod.users import User, UserRequest, exists_in_layers
 from cri_runtime.pod.validate import has_user_namespace
 from cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
+from knarr.formats.text import decode_text, reason
 from knarr.linux import procfs
-from knarr.text import decode_text, reason
 from protos.cri import runtime_pb2 as cri
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 from cri_runtime.shim.spec import Spec
-from knarr.files import replace_file, sync_directory
+from knarr.storage.files import replace_file, sync_directory
 
 
 def write_spec(home: Path, document: Spec) -> None:

@@ -22,8 +22,8 @@ from cri_runtime.pod.events import Events
 from cri_runtime.pod.hooks import Hooks
 from cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
 from cri_runtime.pod.shim_client import Supervisor, Zygote
+from knarr.concurrency.tasks import in_thread, start_task
 from knarr.linux.trees import remove_tree
-from knarr.tasks import in_thread, start_task
 
 log = logging.getLogger(__name__)
 

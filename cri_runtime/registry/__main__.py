@@ -5,13 +5,13 @@ from pathlib import Path
 from runpy import run_path
 
 if __name__ == "__main__":  # check before the imports below, since another installed package may shadow ours
-    run_path(str(Path(__file__).parents[2] / "knarr/shadowing.py"))["check"]("protos")
+    run_path(str(Path(__file__).parents[2] / "knarr/installation/shadowing.py"))["check"]("protos")
 
 from cri_runtime.images.client.hosts import load_registries
 from cri_runtime.registry.app import PUSHES
 from cri_runtime.registry.garbage_collection import Policy
 from cri_runtime.registry.serve import Options, serve
-from knarr.process import add_flags, configure_logging, run
+from knarr.processes.process import add_flags, configure_logging, run
 
 
 def main() -> None:

@@ -18,8 +18,8 @@ from cri_runtime.registry.mirror import Mirror
 from cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from cri_runtime.registry.uploads import Upload, Uploads
 from cri_runtime.registry.users import Users
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.socket_owner import owner_of
-from knarr.tasks import in_thread
 
 log = logging.getLogger(__name__)
 

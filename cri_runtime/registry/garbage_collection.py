@@ -20,7 +20,7 @@ from cri_runtime.images.oci.digest import Digest
 from cri_runtime.registry.errors import RegistryRefusal
 from cri_runtime.registry.manifests import ManifestInfo, read_manifest
 from cri_runtime.registry.repositories import Repositories, Repository
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from knarr.metrics import Histogram, Text
+from knarr.processes.metrics import Histogram, Text
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

@@ -29,7 +29,7 @@ from cri_runtime.images.oci.manifest import INDEXES, MANIFEST_BYTES_MAX, MANIFES
 from cri_runtime.registry.errors import RegistryRefusal
 from cri_runtime.registry.manifests import read_manifest
 from cri_runtime.registry.repositories import Repositories, Repository, is_tag
-from knarr.tasks import in_thread, start_task
+from knarr.concurrency.tasks import in_thread, start_task
 
 log = logging.getLogger(__name__)
 

@@ -28,7 +28,7 @@ from cri_runtime.images.errors import InvalidDigest
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.registry import errors
-from knarr.files import SHARED_TEMP_PREFIX, make_directory, replace_file, sync_directory
+from knarr.storage.files import SHARED_TEMP_PREFIX, make_directory, replace_file, sync_directory
 
 _COMPONENT = r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*"
 _NAME = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*\Z")

@@ -18,9 +18,9 @@ from cri_runtime.registry.garbage_collection import Collector, Policy
 from cri_runtime.registry.mirror import Mirror
 from cri_runtime.registry.repositories import Repositories
 from cri_runtime.registry.users import load_users
-from knarr.process import DRAIN_S
+from knarr.concurrency.tasks import in_thread, start_task
+from knarr.processes.process import DRAIN_S
 from knarr.rpc.tls import TLS
-from knarr.tasks import in_thread, start_task
 
 log = logging.getLogger(__name__)
 

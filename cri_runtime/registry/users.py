@@ -14,7 +14,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from knarr.text import decode_text, reason
+from knarr.formats.text import decode_text, reason
 
 _CRYPT_DATA_BYTES = 32768  # sizeof(struct crypt_data), crypt(3)
 _UNKNOWN = "$6$knarr$"

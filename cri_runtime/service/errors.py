@@ -19,7 +19,7 @@ from cri_runtime.pod.events import Lagging
 from cri_runtime.pod.extensions import START_FAILURE
 from cri_runtime.service.streaming import TooManyPending
 from cri_runtime.shim import failures
-from knarr.redaction import redact
+from knarr.formats.redaction import redact
 from protos.knarr.pods_pb2 import StartFailure
 
 if TYPE_CHECKING:

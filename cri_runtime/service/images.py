@@ -17,7 +17,7 @@ from cri_runtime.images.transfer.push import Pusher
 from cri_runtime.service.images_cri import ImageService
 from cri_runtime.service.images_knarr import Images
 from cri_runtime.service.streaming import StreamingServer
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 from protos.cri import runtime_pb2_grpc
 from protos.knarr import images_pb2_grpc
 

@@ -15,7 +15,7 @@ from cri_runtime.images.storage.store import ImageStore
 from cri_runtime.images.storage.workloads import WorkloadImages
 from cri_runtime.images.transfer.pull import Puller
 from cri_runtime.service.image_errors import translate_cri_errors
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 from protos.cri import runtime_pb2 as pb
 from protos.cri import runtime_pb2_grpc
 

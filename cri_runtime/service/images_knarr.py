@@ -36,8 +36,8 @@ from cri_runtime.service.image_messages import (
 )
 from cri_runtime.service.progress import Offer, stream_progress
 from cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.id_swap import IdSwap
-from knarr.tasks import in_thread
 from protos.knarr import images_pb2 as pb
 from protos.knarr import images_pb2_grpc
 

@@ -14,7 +14,7 @@ from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.pod.state import RuntimeState
 from cri_runtime.service.errors import translate_errors
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 from protos.knarr import pods_pb2
 from protos.knarr.pods_pb2_grpc import PodsServicer
 

@@ -28,7 +28,7 @@ from cri_runtime.pod.stats import Stats
 from cri_runtime.service import views
 from cri_runtime.service.errors import translate_errors
 from cri_runtime.service.streaming import TOKEN_TTL_S, Opener, Session, StreamingServer
-from knarr.release import VERSION
+from knarr.installation.release import VERSION
 from knarr.rpc.serving import unimplemented
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import RuntimeServiceServicer

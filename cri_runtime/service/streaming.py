@@ -26,8 +26,8 @@ from cri_runtime.service.streams.upgrade import (
     Target,
 )
 from cri_runtime.session import Session
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams.transport import LosslessProtocol
-from knarr.tasks import cancel_and_wait
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ versions wrote no NotRequired fields, and JSON turns tuples into lists.
 from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
 
 if TYPE_CHECKING:
-    from knarr.stop_plan import StopPlan
+    from knarr.containers.stop_plan import StopPlan
 
 PidMode = Literal["container", "pod", "host", "target"]
 """The processes that a container sees: its own, all of the pod's, the node's, those of another container."""

@@ -1,4 +1,4 @@
-"""Stops the containers of a pod whose supervisor got SIGTERM, by their stop plans (``knarr/stop_plan.py``).
+"""Stops the containers of a pod whose supervisor got SIGTERM, by their stop plans (``knarr/containers/stop_plan.py``).
 
 At logout and shutdown, systemd signals all processes at once. So the supervisor does this without the daemon.
 
@@ -20,7 +20,7 @@ from cri_runtime.shim.container import Container
 from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.loop import Loop
 from cri_runtime.shim.spawn import kill
-from knarr import stop_plan
+from knarr.containers import stop_plan
 from knarr.linux.constants import PR_SET_PDEATHSIG
 from knarr.linux.paths import Held
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from cri_runtime.shim.spec import Stop
-    from knarr.stop_plan import PreStop
+    from knarr.containers.stop_plan import PreStop
 
 INTERVAL_S = 0.05
 """How often :meth:`Termination.advance` is called."""

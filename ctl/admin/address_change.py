@@ -27,7 +27,7 @@ from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import read_settings
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 if TYPE_CHECKING:
     from protos.k8s.core_v1_pb2 import Node

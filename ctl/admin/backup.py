@@ -39,7 +39,7 @@ from ctl.local.state.owned_files import SCRATCH_PREFIX
 from ctl.local.state.resolution import check, node_address, resolve_settings
 from ctl.local.state.settings import Settings, flag, read_settings, write_settings
 from ctl.local.state.staging import staged
-from knarr.files import make_directory
+from knarr.storage.files import make_directory
 
 BACKUPS_MAX = 10
 

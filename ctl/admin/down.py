@@ -31,7 +31,7 @@ from ctl.local.state.lock import discard_staged, exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import release
 from ctl.local.state.settings import read_settings
-from knarr.stop_plan import TIMEOUT_S
+from knarr.containers.stop_plan import TIMEOUT_S
 
 STOP_BEFORE_PODS = ("hollow", "controllers", "scheduler")
 """The kubelets stop before these, so that they do not restart pods."""

@@ -34,8 +34,8 @@ from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.resolution import check, node_address, node_name_of
 from ctl.local.state.settings import Settings, flag, read_settings, write_settings
-from knarr.files import replace_file
 from knarr.rpc.tls import default_context
+from knarr.storage.files import replace_file
 
 
 @cli.command()

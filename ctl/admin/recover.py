@@ -30,7 +30,7 @@ from ctl.local.state.nodes import nodes
 from ctl.local.state.owned_files import SCRATCH_PREFIX
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import Settings, read_settings, write_settings
-from knarr.files import sync_directory
+from knarr.storage.files import sync_directory
 from protos.k8s import core_v1_pb2 as core
 from raftstore.errors import EtcdError, StorageError
 from raftstore.peerclient import leader_of

@@ -13,7 +13,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.printing.table import render
 from ctl.local.backup.scratch import NEW, scratch_for
-from knarr.files import sync_directory
+from knarr.storage.files import sync_directory
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS

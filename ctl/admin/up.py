@@ -59,9 +59,9 @@ from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import flags, write_settings
 from ctl.local.upstream import choice
 from ctl.local.upstream.feature_gates import gate_warnings
-from knarr.files import replace_file
+from knarr.concurrency.tasks import expected_errors
 from knarr.linux.privileges import NO_CONTAINERS
-from knarr.tasks import expected_errors
+from knarr.storage.files import replace_file
 from raftstore.errors import EtcdError
 
 if TYPE_CHECKING:

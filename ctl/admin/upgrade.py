@@ -28,9 +28,9 @@ from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import Settings, read_settings
-from knarr import shadowing
-from knarr.release import release
-from knarr.tasks import expected_errors
+from knarr.concurrency.tasks import expected_errors
+from knarr.installation import shadowing
+from knarr.installation.release import release
 
 TRIES = 5
 """How many times an unresponsive control plane is queried."""

@@ -25,9 +25,9 @@ from ctl.lib.parsing import cli
 from ctl.lib.sudo import caller
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
-from knarr.files import replace_file
 from knarr.rpc.tls import TLS
-from knarr.stored_records import from_stored
+from knarr.storage.files import replace_file
+from knarr.storage.stored_records import from_stored
 
 EMBEDDED = ("certificate-authority-data", "client-certificate-data", "client-key-data")
 

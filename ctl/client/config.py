@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ctl.lib.errors import CtlError
 from ctl.lib.sudo import with_sudo
-from knarr.user_files import is_pipe
+from knarr.storage.user_files import is_pipe
 
 if TYPE_CHECKING:
     from control.client.config import Target

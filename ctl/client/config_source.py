@@ -18,8 +18,8 @@ from control.client.kubeconfig import entries, mark_of, merge, pem_file
 from ctl.client.global_flags import DEFAULT_CONTEXT, KUBECONFIG_VARIABLE
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from knarr import text
-from knarr.user_files import is_pipe, read_file
+from knarr.formats import text
+from knarr.storage.user_files import is_pipe, read_file
 
 if TYPE_CHECKING:
     from ctl.client.global_flags import GlobalFlags

@@ -193,7 +193,7 @@ class Context(GlobalFlags):
     def neighbors(self) -> list[str]:
         """The CRI endpoints to which images are replicated: those of the cluster's other nodes, and the node's own if
         it uses an external runtime. Empty if a flag or variable selects another runtime."""
-        from knarr.image_replication import replica_endpoints
+        from knarr.containers.image_replication import replica_endpoints
 
         is_own = self._explicit_runtime in ("", f"unix://{self._run}/cri.sock")  # 'ctl env' sets the latter
         return replica_endpoints(self.state_dir or DEFAULT_STATE_DIR, self._run) if is_own else []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from ctl.client.global_flags import DEFAULT_CONTEXT
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -16,9 +16,9 @@ import yaml
 
 from control.client.kubeconfig import SECTIONS, entries, merge
 from ctl.lib.errors import CtlError
-from knarr.files import make_directory, replacing
-from knarr.text import decode_text
-from knarr.user_files import is_pipe, read_file
+from knarr.formats.text import decode_text
+from knarr.storage.files import make_directory, replacing
+from knarr.storage.user_files import is_pipe, read_file
 
 Config = dict[str, Any]
 

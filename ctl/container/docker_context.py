@@ -8,7 +8,7 @@ from ctl.client.context import Context
 from ctl.client.images.docker_contexts import context_file, selects
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 
 @cli.command("context")

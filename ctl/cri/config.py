@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ctl.lib.console.text_files import text_of
 from ctl.lib.errors import CtlError
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import FieldDescriptor

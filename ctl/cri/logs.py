@@ -14,8 +14,8 @@ from ctl.lib.console.terminal import write_all
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.durations import parse_since
-from knarr.crilog import STREAMS, Formatter, parse
-from knarr.logreader import LogReader
+from knarr.containers.crilog import STREAMS, Formatter, parse
+from knarr.containers.logreader import LogReader
 
 if TYPE_CHECKING:
     from protos.cri import runtime_pb2 as pb

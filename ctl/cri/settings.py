@@ -6,9 +6,9 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
 from ctl.lib.errors import CtlError
-from knarr.files import make_directory, replace_file
-from knarr.text import decode_text
-from knarr.user_files import read_file
+from knarr.formats.text import decode_text
+from knarr.storage.files import make_directory, replace_file
+from knarr.storage.user_files import read_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from ctl.projects.compose.model import Service, model_of
 from ctl.projects.compose.progress import warn
 from ctl.projects.compose.project import Project, may_be_one_shot
 from ctl.projects.compose.schema import Data
-from knarr.image_names import repository_of
+from knarr.containers.image_names import repository_of
 
 ENV_TEMPLATES = tuple(
     pattern.format(word)

@@ -13,7 +13,7 @@ from control.api import meta
 from ctl.projects.compose.convert import object_name
 from ctl.projects.compose.model import Service
 from ctl.projects.compose.project import Project
-from knarr.units import duration_s
+from knarr.formats.units import duration_s
 from protos.k8s.core_v1_pb2 import Pod
 
 HOLD_FIELDS = {"Deployment": "paused", "Job": "suspend"}

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ctl.lib.directories import user_cache
 from ctl.lib.errors import CtlError
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 HEADER = "#!/bin/sh\n# Written by 'ctl envtest'.\n"
 SETUP = "setup-envtest"

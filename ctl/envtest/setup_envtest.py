@@ -13,8 +13,8 @@ from pathlib import Path
 
 from ctl.envtest.assets import is_ours
 from ctl.lib.parsing.parser import BOOLEANS
+from knarr.installation.release import KUBERNETES_MINOR, release
 from knarr.linux.architecture import architecture
-from knarr.release import KUBERNETES_MINOR, release
 
 VERSION = f"{KUBERNETES_MINOR}.0"
 SELECTOR = re.compile(r"(~|<=?)?(\d+)\.(\d+)(?:\.(?:\d+|x|\*))?!?", re.ASCII)

@@ -14,7 +14,7 @@ from ctl.lib.console.spinner import spinner
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.projects.build.output import write_layout, write_stream
-from knarr.image_names import familiar
+from knarr.containers.image_names import familiar
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub

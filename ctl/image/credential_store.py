@@ -16,8 +16,8 @@ from ctl.client.images.credentials import (
     run_helper,
 )
 from ctl.lib.errors import CtlError
-from knarr.files import replacing
-from knarr.image_names import DOCKER_HUB, HUB_LOGIN_KEY, encode_auth
+from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, encode_auth
+from knarr.storage.files import replacing
 
 
 def store_login(scope: str, login: Login) -> str:

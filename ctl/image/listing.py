@@ -14,8 +14,8 @@ from ctl.lib.parsing.flags import warn_ignored
 from ctl.lib.printing import zero_values
 from ctl.lib.printing.docker_format import format_rows
 from ctl.lib.printing.formatting import human_size
-from knarr.image_names import familiar
-from knarr.units import human_duration
+from knarr.containers.image_names import familiar
+from knarr.formats.units import human_duration
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2 import HistoryEntry, Image

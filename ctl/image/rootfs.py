@@ -12,7 +12,7 @@ from ctl.client.images.command import image_command
 from ctl.client.images.docker_config import PLATFORM
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from knarr.image_replication import CHUNK_BYTES
+from knarr.containers.image_replication import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub

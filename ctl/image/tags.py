@@ -9,7 +9,7 @@ from ctl.image.group import filter_option
 from ctl.lib.errors import Failure
 from ctl.lib.parsing import cli
 from ctl.lib.printing.formatting import human_size
-from knarr.image_names import familiar
+from knarr.containers.image_names import familiar
 from knarr.rpc.blocking_client import CallFailed
 
 if TYPE_CHECKING:

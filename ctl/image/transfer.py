@@ -9,7 +9,7 @@ from ctl.client.images.docker_config import PLATFORM
 from ctl.lib.console.progress import Transfer
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
-from knarr.image_names import familiar, split_name
+from knarr.containers.image_names import familiar, split_name
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
 from ctl.local.upstream.download import resolve_programs
-from knarr import portable
+from knarr.installation import portable
 
 if TYPE_CHECKING:
     from control.client import Client

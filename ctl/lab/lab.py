@@ -30,8 +30,8 @@ from ctl.local.state.errors import Leftovers, LocalClusterError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import claim_network
 from ctl.local.state.settings import read_settings
-from knarr.files import replace_file
-from knarr.stored_records import from_stored
+from knarr.storage.files import replace_file
+from knarr.storage.stored_records import from_stored
 
 MACHINES_MAX = 20
 NETWORKS = [f"198.18.{number}" for number in range(256)]

@@ -4,7 +4,7 @@ import json
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from knarr.stored_records import from_stored
+from knarr.storage.stored_records import from_stored
 
 STARTED, KILLED = "MachineStarted", "MachineKilled"
 PAUSED, RESUMED = "MachinePaused", "MachineResumed"

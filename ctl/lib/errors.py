@@ -30,7 +30,7 @@ class CtlError(Exception):
 
     def __init__(self, *args: object) -> None:
         if any(isinstance(arg, str) and "://" in arg for arg in args):  # a URL may have a login
-            from knarr.redaction import redact
+            from knarr.formats.redaction import redact
 
             args = tuple(redact(arg) if isinstance(arg, str) else arg for arg in args)
         super().__init__(*args)
@@ -138,7 +138,7 @@ def _from_import(err: BaseException) -> str | None:
     from pathlib import Path
     from runpy import run_path
 
-    explanation = run_path(str(Path(__file__).parents[2] / "knarr/shadowing.py"))["explanation"]()
+    explanation = run_path(str(Path(__file__).parents[2] / "knarr/installation/shadowing.py"))["explanation"]()
     return f"error: {explanation}" if explanation else None
 
 
@@ -146,7 +146,7 @@ def _from_old_code(err: BaseException) -> str | None:
     """An error that looks like a bug may come from generated code that is older than the rest."""
     if not isinstance(err, Exception):
         return None
-    from knarr.shadowing import stale_code_error
+    from knarr.installation.shadowing import stale_code_error
 
     explanation = stale_code_error()
     return f"error: {explanation} ({type(err).__name__}: {err})" if explanation else None

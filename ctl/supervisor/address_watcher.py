@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 from knarr.linux.addresses import can_bind, source_address
 
 TYPE_CHECKING = False

@@ -1,4 +1,4 @@
-"""The client of the fork server (``knarr.forks``), from which components are started."""
+"""The client of the fork server (``knarr.processes.forks``), from which components are started."""
 
 from __future__ import annotations
 

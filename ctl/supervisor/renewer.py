@@ -7,7 +7,7 @@ import signal
 
 from ctl.supervisor import children
 from ctl.supervisor.spec import describe_exit
-from knarr.clock import POLL_S, JumpDetector, until_tick
+from knarr.concurrency.clock import POLL_S, JumpDetector, until_tick
 from knarr.linux import compat
 
 TYPE_CHECKING = False

@@ -25,8 +25,8 @@ from ctl.testkit.namespace import Namespace
 from ctl.testkit.options import Options, resolve_options
 from ctl.testkit.portability import recorded_leniencies
 from ctl.testkit.rest import TIMEOUT_S, RestClient
-from knarr import portable
-from knarr.leniencies import PortabilityWarning
+from knarr.containers.leniencies import PortabilityWarning
+from knarr.installation import portable
 from knarr.linux.compat import spawn_session
 
 PREFIX = "knarr-test-"

@@ -22,7 +22,7 @@ from ctl.testkit.environment import apply_variables
 from ctl.testkit.portability import recorded_leniencies
 from ctl.testkit.rest import RestClient
 from ctl.testkit.snapshots.metadata import check_destination
-from knarr.leniencies import WARNING
+from knarr.containers.leniencies import WARNING
 
 NEVER_STARTED = (
     "warning: the command never started knarr's kube-apiserver, so nothing was tested with knarr. In the suite's "

@@ -26,7 +26,7 @@ from ctl.supervisor.spec import ComponentSpec
 from ctl.testkit import hollow
 from ctl.testkit.hollow import LOOPBACK
 from ctl.testkit.options import Options
-from knarr import portable
+from knarr.installation import portable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def control_plane(layout: Layout, options: Options, is_cancelled: Callable[[], b
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
     environment["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     with ExitStack() as stack:
-        argv = [*PYTHON, "knarr.forks", *COMMON_MODULES, "." * COMMAND_LINE_BYTES]
+        argv = [*PYTHON, "knarr.processes.forks", *COMMON_MODULES, "." * COMMAND_LINE_BYTES]
         forks = stack.enter_context(closing(ForkServer(argv, environment))) if portable.HAS_FORK_SERVER else None
         reservations = stack.enter_context(ExitStack())
         store, peer, grpc, rest = (reservations.enter_context(_reserve_address()) for _ in range(4))

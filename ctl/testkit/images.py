@@ -19,7 +19,7 @@ from cri_runtime.images.oci.digest import Digest
 from ctl.lib.errors import CtlError
 from ctl.local.backup.checksums import Damaged
 from ctl.local.backup.images import blob_path, read_catalog, share_images
-from knarr.image_names import familiar
+from knarr.containers.image_names import familiar
 
 USER_IMAGES = "user-images.json"
 """The file beside a temporary cluster's state directory with the result of :func:`add_user_images`."""

@@ -31,7 +31,7 @@ from ctl.testkit.rest import RestClient
 from ctl.testkit.snapshots.metadata import read_metadata
 from ctl.testkit.snapshots.readiness import wait_for
 from ctl.testkit.snapshots.verify import verify_snapshot
-from knarr import portable
+from knarr.installation import portable
 
 READY, STOP, KEEP = "ready", "stop", "keep"
 STATE = "state"

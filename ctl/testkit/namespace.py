@@ -24,7 +24,7 @@ from ctl.testkit import report
 from ctl.testkit.environment import apply_variables
 from ctl.testkit.portability import printed_leniencies
 from ctl.testkit.pull_policy import apply_arguments
-from knarr.leniencies import PortabilityWarning
+from knarr.containers.leniencies import PortabilityWarning
 
 if TYPE_CHECKING:
     from control.client import Client

@@ -6,7 +6,7 @@ from typing import Any
 
 from ctl.lib.errors import CtlError
 from ctl.testkit.rest import RestClient
-from knarr.leniencies import REASON, WARNING
+from knarr.containers.leniencies import REASON, WARNING
 
 TEST_NAMESPACE = re.compile(r".+-[0-9a-f]{8}")
 """The names that ``TemporaryCluster.namespace`` generates."""

@@ -11,8 +11,8 @@ from ctl.client.urls.lookup import local_state_dir
 from ctl.lib.parsing import cli
 from ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
 from ctl.local.state.layout import Layout
-from knarr.engine_access import key_file, proof_of
-from knarr.portable import LINUX, boot_id
+from knarr.containers.engine_access import key_file, proof_of
+from knarr.installation.portable import LINUX, boot_id
 from protos.knarr.cluster_pb2 import OpenPageResponse
 
 

@@ -30,9 +30,9 @@ from ctl.client.context import Context
 from ctl.client.objects import client_insight
 from ctl.local.state.components import PORT_REPORT
 from ctl.local.state.layout import Layout
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.rpc.blocking_client import run_blocking
 from knarr.streams import bearer
-from knarr.tasks import cancel_and_wait
 from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from protos.knarr import insight_pb2 as pb
 

@@ -18,7 +18,7 @@ def version(
     output_format: str | None = cli.option("-o", "--output", type=cli.choice("json", "yaml"), help="Output format."),
 ) -> None:
     """Print the client and server versions."""
-    from knarr.release import release
+    from knarr.installation.release import release
 
     client, response = f"v{release()}", None
     if not output_format:

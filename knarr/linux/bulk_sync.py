@@ -13,10 +13,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.files import fsync
 from knarr.linux import procfs
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, openat2
+from knarr.storage.files import fsync
 
 MANY_FILES = 200
 BYTES_PER_FSYNC = 64 << 10

@@ -10,7 +10,7 @@ from __future__ import annotations
 import _socket  # not socket, whose enumerations take longer to load than a call takes
 import time
 
-from knarr.portable import keepalive_options
+from knarr.installation.portable import keepalive_options
 from knarr.rpc.headers import read_fields, write_fields
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.core import Core, Events, Stream

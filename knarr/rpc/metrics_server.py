@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
-from knarr.metrics import Text
+from knarr.processes.metrics import Text
 from knarr.rpc.serving import shared_server
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import grpc
 
-from knarr.process import DRAIN_S, add_flags, configure_logging, require_root, run
+from knarr.processes.process import DRAIN_S, add_flags, configure_logging, require_root, run
 from knarr.rpc.reloading_channel import ReloadingChannel
 from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS

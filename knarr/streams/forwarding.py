@@ -11,8 +11,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams.channels import CLOSE, ChannelProtocol, Messages
-from knarr.tasks import cancel_and_wait
 
 log = logging.getLogger(__name__)
 

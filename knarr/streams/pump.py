@@ -8,8 +8,8 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.concurrency.tasks import gather
 from knarr.streams.transport import READ_BYTES
-from knarr.tasks import gather
 
 
 async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
 
-from knarr import portable
+from knarr.installation import portable
 
 if TYPE_CHECKING:
     from asyncio.trsock import TransportSocket

@@ -10,7 +10,7 @@ from contextlib import suppress
 from control.api import meta
 from control.api.cluster.nodes import HOLLOW, ROOTLESS, TUNNEL, host_address
 from control.client import Client, Informer
-from knarr.tasks import in_executor
+from knarr.concurrency.tasks import in_executor
 from protos.k8s.core_v1_pb2 import Node
 from proxy.hosts.lan import LanAddresses
 from proxy.hosts.offline import OfflineAddress

@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from knarr import tunnels
 from knarr.linux.constants import RTPROT_PODS
+from knarr.network import tunnels
 from proxy.hosts import routes
 from proxy.hosts.wireguard import Key, Tunnel, mtu_towards, own_address, peers_of
 

@@ -20,7 +20,7 @@ from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import NamedTuple
 
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 from knarr.linux.netlink import NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, Netlink, NetlinkError, Request, attr, parse_attrs
 
 log = logging.getLogger(__name__)

@@ -27,7 +27,7 @@ from typing import Any
 
 import uvloop
 
-from knarr.process import raise_open_file_limit
+from knarr.processes.process import raise_open_file_limit
 from proxy.ingress.certificates import Certificates
 from proxy.ingress.client import ClientConnection
 from proxy.ingress.state import Listener, ServerState

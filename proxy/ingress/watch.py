@@ -14,8 +14,8 @@ from control.api.gateway.gateways import certificate_secrets, resolve_gateways, 
 from control.api.networking.ingress import TLS_SECRET, is_served, secrets_of
 from control.client import Client, Informer
 from control.client.custom import CustomInformers
+from knarr.concurrency.tasks import start_task
 from knarr.linux.host_access import lowest_host_port
-from knarr.tasks import start_task
 from protos.k8s.core_v1_pb2 import Namespace, Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 from proxy.ingress.addresses import Addresses

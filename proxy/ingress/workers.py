@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 
-from knarr.subprocesses import wait_for_exit
+from knarr.processes.subprocesses import wait_for_exit
 from proxy.ingress.plan import Plan
 from proxy.userspace.worker_pool import CpuMonitor, start_worker
 

@@ -71,10 +71,10 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from typing import Any
 
-from knarr import ranges
 from knarr.linux import nft
 from knarr.linux.netlink import Request
 from knarr.linux.privileges import PRIVILEGES
+from knarr.network import ranges
 from proxy.hosts.lan import owner_of
 from proxy.planning.balancer import Backend, Policy
 from proxy.planning.services import Listener

@@ -17,7 +17,7 @@ from enum import StrEnum
 from random import Random
 from typing import NamedTuple
 
-from knarr.ranges import Ranges, contains, number
+from knarr.network.ranges import Ranges, contains, number
 
 SUSPECT_S = 1.0
 """How long a backend that refused a connection is avoided, seconds. Short: a lasting failure soon makes it unready."""

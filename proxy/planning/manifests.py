@@ -12,7 +12,7 @@ from typing import Any
 
 from control.api import meta
 from control.api.codec import DecodeError, from_yaml_documents
-from knarr.text import decode_text
+from knarr.formats.text import decode_text
 from protos.k8s.core_v1_pb2 import Endpoints, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.planning.services import Listener, plan_listeners, service_of

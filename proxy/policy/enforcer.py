@@ -11,7 +11,7 @@ from typing import Any
 
 from control.api.networking.isolation import Isolation, isolate
 from control.client import Client, Informer
-from knarr import ranges
+from knarr.network import ranges
 from protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from protos.k8s.networking_v1_pb2 import NetworkPolicy
 from proxy.firewall import table_of

@@ -30,7 +30,7 @@ from zlib import crc32
 from control.api.networking.isolation import PORT_MAX, Isolation, Opening
 from knarr.linux import nft
 from knarr.linux.netlink import Request
-from knarr.ranges import Ranges
+from knarr.network.ranges import Ranges
 from proxy.policy.table import Rule, Table
 
 ANY = "0.0.0.0"

@@ -4,7 +4,7 @@ from collections.abc import Hashable, Iterable
 
 from knarr.linux import nft
 from knarr.linux.netlink import Request
-from knarr.ranges import Ranges
+from knarr.network.ranges import Ranges
 
 PRIORITY_FILTER = 0
 

@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from knarr import ranges
 from knarr.linux.conntrack import End
+from knarr.network import ranges
 from proxy.kernel.rules import Counts
 from proxy.planning.services import Listener
 from proxy.policy.ruleset import PROTOCOLS

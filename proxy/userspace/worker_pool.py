@@ -17,9 +17,9 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
+from knarr.concurrency.tasks import start_task
 from knarr.linux import procfs
-from knarr.subprocesses import Process, start, wait_for_exit
-from knarr.tasks import start_task
+from knarr.processes.subprocesses import Process, start, wait_for_exit
 
 log = logging.getLogger(__name__)
 

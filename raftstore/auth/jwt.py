@@ -10,8 +10,8 @@ from pathlib import Path
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from knarr import jwt
-from knarr.jwt import Signer
+from knarr.formats import jwt
+from knarr.formats.jwt import Signer
 from raftstore.errors import CannotSign
 from raftstore.identity import Identity
 

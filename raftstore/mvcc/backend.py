@@ -18,8 +18,8 @@ from typing import Any
 
 import lmdb
 
-from knarr.files import sync_directory
-from knarr.metrics import Histogram
+from knarr.processes.metrics import Histogram
+from knarr.storage.files import sync_directory
 from raftstore.errors import DiskFull, InvariantBroken, StorageError, check
 from raftstore.mvcc.revision import Rev, from_key, to_key
 

@@ -15,7 +15,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.files import make_directory, replace_file, sync_directory
+from knarr.storage.files import make_directory, replace_file, sync_directory
 from protos.knarr import raft_pb2 as pb
 from raftstore.errors import StorageError
 from raftstore.raft.types import Entry, HardState, Index

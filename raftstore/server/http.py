@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 from aiohttp import web
 from grpc_health.v1 import health_pb2
 
-from knarr.metrics import Text
+from knarr.processes.metrics import Text
 from knarr.rpc import http2
 from knarr.rpc.metrics_server import add_call_metrics, methods_of
 from protos.etcd import election_pb2, lock_pb2

@@ -8,7 +8,7 @@ from typing import NoReturn
 
 import grpc
 
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
 from raftstore import snapshot

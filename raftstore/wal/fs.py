@@ -4,8 +4,8 @@ import os
 from pathlib import Path
 from typing import Protocol
 
-from knarr import portable
-from knarr.files import remove_durably, sync_directory
+from knarr.installation import portable
+from knarr.storage.files import remove_durably, sync_directory
 
 
 class File(Protocol):

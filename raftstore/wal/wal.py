@@ -13,7 +13,7 @@ from pathlib import Path
 from time import monotonic
 from typing import NamedTuple
 
-from knarr.metrics import Histogram
+from knarr.processes.metrics import Histogram
 from raftstore.errors import DiskFull, StorageError
 from raftstore.limits import WAL_SEGMENT_BYTES
 from raftstore.raft.types import Entry, HardState, Index

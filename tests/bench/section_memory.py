@@ -12,7 +12,7 @@ from bench.report import Row, Section
 NAME = "memory"
 SETTLE_S = 10.0
 IDLE_S = 10.0
-CONTROL_PLANE = ("raftstore", "apiserver", "scheduler", "controllers", "knarr.forks", "supervisor")
+CONTROL_PLANE = ("raftstore", "apiserver", "scheduler", "controllers", "knarr.processes.forks", "knarr.forks", "supervisor")
 
 
 def run(rounds: int, seconds: float) -> Section:

@@ -13,7 +13,7 @@ from support.controller_scenarios.manifests import CLAIM, LABELS, job, pod, temp
 
 from control.api.kinds import by_name
 from knarr import Namespace, PortabilityWarning, TemporaryCluster
-from knarr.leniencies import Leniency
+from knarr.containers.leniencies import Leniency
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -11,7 +11,7 @@ import pytest
 from support.rootless_host import PROJECT, USER, Computer
 from support.waiting import until
 
-from knarr.leniencies import Leniency
+from knarr.containers.leniencies import Leniency
 
 pytestmark = [
     pytest.mark.root,

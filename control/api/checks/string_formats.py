@@ -11,7 +11,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from control.api.checks import names
 from control.api.formats import patterns, times
-from knarr.units import parse_duration
+from knarr.formats.units import parse_duration
 
 UUID = "(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?%s[0-9a-f]{3}-?%s[0-9a-f]{3}-?[0-9a-f]{12}"
 BASE64 = "[A-Za-z0-9+/]"

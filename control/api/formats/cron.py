@@ -13,7 +13,7 @@ from datetime import datetime, timedelta, tzinfo
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-from knarr.units import parse_duration
+from knarr.formats.units import parse_duration
 
 MACROS = {
     "@yearly": "0 0 1 1 *",

@@ -7,7 +7,7 @@ interrupt its C code, so this module bounds both before it calls the library.
 from functools import lru_cache
 from typing import Any
 
-from knarr.offload import leave_loop
+from knarr.concurrency.offload import leave_loop
 
 LENGTH_MAX, UNICODE_CLASSES_MAX = 1 << 16, 200
 """The maximum length of a pattern, and number of ``\\p`` classes in it. Each class expands to hundreds of ranges."""

@@ -13,8 +13,8 @@ from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
 from control.api.formats.selectors import from_message
-from knarr import ranges
-from knarr.ranges import EVERYWHERE, Ranges
+from knarr.network import ranges
+from knarr.network.ranges import EVERYWHERE, Ranges
 from protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from protos.k8s.meta_v1_pb2 import LabelSelector
 from protos.k8s.networking_v1_pb2 import (

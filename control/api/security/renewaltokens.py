@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from knarr import jwt
+from knarr.formats import jwt
 
 PREFIX, ALGORITHM = "knarr-renewal.", "ES256"
 LIFETIME_S = 300

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from control.api.formats import quantity, times
-from knarr.units import format_duration, parse_duration
+from knarr.formats.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
     from protos.k8s.intstr_pb2 import IntOrString

@@ -21,7 +21,7 @@ from control.apiserver.store.conversion import convert, has_webhook
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of
 from control.apiserver.store.webhook_client import WebhookClient
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s.admissionregistration_v1_pb2 import MatchResources, MutatingWebhook, ValidatingWebhook
 from protos.k8s.core_v1_pb2 import Namespace
 

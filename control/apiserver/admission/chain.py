@@ -30,7 +30,7 @@ from control.apiserver.admission.webhooks import Webhooks
 from control.apiserver.requests.request import Request
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.preconditions import NOTHING, Basis
-from knarr.offload import compute, edit
+from knarr.concurrency.offload import compute, edit
 from protos.k8s.core_v1_pb2 import Pod
 
 Step = Callable[[Any], None]

@@ -12,7 +12,7 @@ from control.apiserver.auth.authorization import is_allowed, is_path_allowed
 from control.apiserver.identity import AUTHENTICATED, User, account_groups
 from control.apiserver.requests.request import Attributes, Request
 from control.apiserver.store.feed import Feed
-from knarr.offload import TooLong, compute
+from knarr.concurrency.offload import TooLong, compute
 
 if TYPE_CHECKING:
     from protos.k8s.admissionregistration_v1_pb2 import Variable

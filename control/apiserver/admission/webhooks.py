@@ -30,7 +30,7 @@ from control.apiserver.requests import audit
 from control.apiserver.requests.request import Request
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.webhook_client import WebhookClient
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook
 from protos.k8s.meta_v1_pb2 import Status
 

@@ -12,7 +12,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
-from knarr import jwt
+from knarr.formats import jwt
 
 ISSUER = "https://kubernetes.default.svc.cluster.local"
 """The issuer of a cluster's tokens."""

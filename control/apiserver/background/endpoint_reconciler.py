@@ -20,7 +20,7 @@ from control.api.kinds import by_name
 from control.api.meta import ObjectT
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.storage import key_of
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 from protos.k8s.core_v1_pb2 import Endpoints
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from protos.k8s.meta_v1_pb2 import ObjectMeta

@@ -13,7 +13,7 @@ from control.api.kinds import UnknownKind
 from control.apiserver.admission.policies import VALIDATING
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.preconditions import NOTHING, Basis
-from knarr.offload import TooLong, compute
+from knarr.concurrency.offload import TooLong, compute
 from protos.k8s.admissionregistration_v1_pb2 import (
     ExpressionWarning,
     ValidatingAdmissionPolicy,

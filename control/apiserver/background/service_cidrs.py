@@ -26,7 +26,7 @@ from control.apiserver.objects.clusterips import (
 )
 from control.apiserver.objects.registry import DeleteOptions, Registry
 from control.apiserver.objects.service_allocator import ALLOCATOR_NAME, MANAGER
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import ServiceCIDR
 

@@ -16,7 +16,7 @@ from control.api.support.check import Finding, find_unsupported
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s.core_v1_pb2 import Event
 
 log = logging.getLogger(__name__)

@@ -12,7 +12,7 @@ from control.apiserver.store.cache import pack
 from control.apiserver.store.journal import Entry, Mark
 from control.apiserver.store.storage import Past
 from control.insight.changes import changes
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.knarr import insight_pb2 as pb
 
 VERSIONS, WRITES = 50, 100

@@ -15,7 +15,7 @@ from control.apiserver.identity import AUTHENTICATED, User
 from control.apiserver.objects.reader import FRESH_S
 from control.apiserver.objects.registry import Registry
 from control.apiserver.requests.request import Attributes
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s.core_v1_pb2 import Pod
 from protos.knarr import insight_pb2 as pb
 

@@ -22,7 +22,7 @@ from control.apiserver.objects.registry import Registry
 from control.apiserver.requests.request import Attributes
 from control.insight.cluster_view import TOPICS, ClusterView, NodeQuery, log_lines, log_request
 from control.insight.node_queries import QUERIES_MAX, QUERY_TIMEOUT_S, ROUNDS, node_of, run_query, timeout_of
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s.core_v1_pb2 import Node
 
 T = TypeVar("T")

@@ -24,7 +24,7 @@ from control.apiserver.identity import AUTHENTICATED, User, account_groups
 from control.apiserver.objects.registry import Registry
 from control.apiserver.requests.request import Attributes, Request
 from control.apiserver.store.storage import key_of
-from knarr import jwt
+from knarr.formats import jwt
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview
 

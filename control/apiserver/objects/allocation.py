@@ -28,7 +28,7 @@ from control.apiserver.objects.service_allocator import (
 from control.apiserver.store.feed import DEFINITIONS, Feed
 from control.apiserver.store.preconditions import NOTHING, Basis, Companion
 from control.apiserver.store.storage import key_of
-from knarr.offload import edit
+from knarr.concurrency.offload import edit
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 

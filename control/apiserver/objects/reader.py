@@ -28,7 +28,7 @@ from control.apiserver.store.conversion import has_webhook
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.journal import Journal
 from control.apiserver.store.storage import PAGE, Past, Storage, Stored, key_of, prefix_of
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.etcd.rpc_pb2 import StatusResponse
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.k8s.core_v1_pb2 import Node

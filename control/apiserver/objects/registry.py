@@ -21,8 +21,8 @@ from control.apiserver.objects.reader import Listing, Selection, require_scale
 from control.apiserver.objects.writer import NOW, WRITE_TRIES, DeleteOptions, WriteOptions, Writer, resolve_namespace
 from control.apiserver.requests import audit
 from control.apiserver.requests.request import Attributes, Request
-from knarr.offload import compute
-from knarr.tasks import gather
+from knarr.concurrency.offload import compute
+from knarr.concurrency.tasks import gather
 from protos.k8s.autoscaling_v1_pb2 import Scale
 
 if TYPE_CHECKING:

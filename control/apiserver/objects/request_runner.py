@@ -18,7 +18,7 @@ from control.apiserver.objects.registry import Registry
 from control.apiserver.requests.audit import run_with_seat, wait_for_seat
 from control.apiserver.requests.flow_control import Busy
 from control.client.watchdog import EventLoopBlocked, Steps
-from knarr.offload import TooLong, limit
+from knarr.concurrency.offload import TooLong, limit
 
 T = TypeVar("T")
 

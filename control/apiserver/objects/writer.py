@@ -3,7 +3,7 @@
 A write passes admission (``admission/chain.py`` has the order) and validation, and ends in one transaction that only
 succeeds if the stored object is still the one it was computed from. After a lost race the write is computed again;
 if the caller named a resourceVersion, it fails with Conflict instead. Every step whose time grows with the object
-goes through ``knarr.offload``.
+goes through ``knarr.concurrency.offload``.
 """
 
 import asyncio
@@ -45,7 +45,7 @@ from control.apiserver.store.feed import Feed
 from control.apiserver.store.journal import set_author
 from control.apiserver.store.preconditions import NOTHING, Basis, Outdated
 from control.apiserver.store.storage import Changed, KeyExists, ObjectTooLarge, Storage, Stored, key_of
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 
 NAME_TRIES, WRITE_TRIES = 8, 50
 UNSUPPORTED_QUEUE_MAX = 1000

@@ -16,7 +16,7 @@ from control.api.kinds import by_name
 from control.apiserver.requests.fair_queuing import Full, Level
 from control.apiserver.requests.flow_matching import flow_of, matches, matches_path, sort_by_precedence
 from control.apiserver.requests.metrics import STREAMS
-from knarr.metrics import Text
+from knarr.processes.metrics import Text
 
 if TYPE_CHECKING:
     from control.apiserver.identity import User

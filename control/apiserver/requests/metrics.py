@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from control.api.kind import STORED
 from control.api.kinds import by_name
 from control.apiserver.store.feed import Feed
-from knarr.metrics import Histogram, Text
+from knarr.processes.metrics import Histogram, Text
 
 if TYPE_CHECKING:
     from control.apiserver.requests.request import Attributes

@@ -14,8 +14,8 @@ from control.apiserver.rest.aggregation import Aggregator
 from control.apiserver.rest.json_cache import dumps
 from control.apiserver.rest.negotiation import JSON, NotAcceptable, wants_aggregated
 from control.apiserver.rpc.service import KUBERNETES
+from knarr.installation.release import release
 from knarr.linux.architecture import architecture
-from knarr.release import release
 
 COMMIT = release().partition("+")[2]
 """The commit of the code that runs. It is read once, because an upgrade replaces the files first."""

@@ -49,10 +49,10 @@ from control.apiserver.rest.watch import Renderer, stream_events
 from control.apiserver.rest.websocket import token_of
 from control.apiserver.store.feed import DEFINITIONS
 from control.apiserver.store.journal import trace_id, trace_of
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.rpc.metrics_server import TEXT_FORMAT
 from knarr.rpc.tls import TLS
-from knarr.tasks import cancel_and_wait
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
 from protos.k8s.authentication_v1_pb2 import TokenRequest

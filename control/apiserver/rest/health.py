@@ -6,7 +6,7 @@ Source: Kubernetes' pages "Kubernetes API health endpoints" and "Kubernetes Comp
 from collections import Counter
 from collections.abc import Collection, Mapping
 
-from knarr.metrics import Text
+from knarr.processes.metrics import Text
 
 ENDPOINTS = ("/healthz", "/livez", "/readyz")
 WITH_STORE = ("/healthz", "/readyz")

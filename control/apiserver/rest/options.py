@@ -12,7 +12,7 @@ from control.api.groups.group import Group
 from control.api.serialization.encode import encode
 from control.api.validation.objectmeta import validate_field_manager
 from control.apiserver.objects.registry import DeleteOptions
-from knarr.units import parse_duration
+from knarr.formats.units import parse_duration
 from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 
 VALIDATIONS = ("", "Ignore", "Strict", "Warn")

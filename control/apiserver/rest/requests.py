@@ -22,7 +22,7 @@ from control.apiserver.rest.connections import body_of
 from control.apiserver.rest.negotiation import PROTOBUF
 from control.apiserver.rest.options import delete_options, flag, int_parameter, queried_delete_options
 from control.apiserver.rest.paths import Target
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 from protos.knarr import stream_pb2 as stream
 

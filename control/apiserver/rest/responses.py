@@ -18,7 +18,7 @@ from control.apiserver.objects.reader import Listing
 from control.apiserver.rest.json_cache import STORED, JsonCache, dumps
 from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form
 from control.apiserver.rest.tables import partial, row_of, table
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s.meta_v1_pb2 import Status
 
 NO_CACHE = {"Cache-Control": "no-cache, private"}

@@ -13,10 +13,10 @@ from control.apiserver.rest.responses import status_json
 from control.apiserver.rest.websocket import accept, accept_lossless
 from control.relay import Relay
 from control.tunnel import HijackedResponse
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams import status
 from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1, WebSocketChannels
 from knarr.streams.resize import SizeReader
-from knarr.tasks import cancel_and_wait
 from protos.knarr import stream_pb2 as stream
 
 BASE64 = "base64.binary.k8s.io"

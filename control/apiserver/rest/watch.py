@@ -21,8 +21,8 @@ from control.apiserver.rest.negotiation import JSON, Form
 from control.apiserver.rest.responses import status_json
 from control.apiserver.rest.tables import partial, table
 from control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
-from knarr.offload import compute
-from knarr.tasks import cancel_and_wait
+from knarr.concurrency.offload import compute
+from knarr.concurrency.tasks import cancel_and_wait
 
 LIMIT_S_MIN, LIMIT_S_MAX = 1800.0, 3600.0
 INITIAL_END = {"k8s.io/initial-events-end": "true"}

@@ -25,7 +25,7 @@ from control.apiserver.rpc.tables import kinds_named
 from control.commands.listing import list_all
 from control.commands.messages import FORCE_WARNING, format_api_error, format_deleted, format_name
 from control.commands.output import json_text, list_of, to_yaml
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.k8s.meta_v1_pb2 import ObjectMeta
 from protos.knarr import answers_pb2 as pb
 from protos.knarr.cluster_pb2_grpc import ClusterServicer

@@ -39,9 +39,9 @@ from control.apiserver.store.cache import pack
 from control.apiserver.store.feed import DEFINITIONS
 from control.apiserver.ui.server import WebUI
 from control.client.http.discovery import resources_in
-from knarr.offload import compute
-from knarr.portable import boot_id
-from knarr.release import KUBERNETES_MINOR, VERSION
+from knarr.concurrency.offload import compute
+from knarr.installation.portable import boot_id
+from knarr.installation.release import KUBERNETES_MINOR, VERSION
 from knarr.rpc.http2.call import keeps_requests
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from protos.k8s.authentication_v1_pb2 import TokenRequest

@@ -15,7 +15,7 @@ from control.apiserver.identity import User
 from control.apiserver.objects.reader import select
 from control.apiserver.objects.registry import Registry
 from control.apiserver.requests.request import Attributes
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.knarr import tables_pb2 as pb
 
 STEP = 50

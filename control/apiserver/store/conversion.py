@@ -19,7 +19,7 @@ from control.apiserver.store.encryption import Encryptor
 from control.apiserver.store.preconditions import NOTHING, Basis
 from control.apiserver.store.storage import Changed, KeyPage, Past, Storage, Stored
 from control.apiserver.store.webhook_client import WebhookClient
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from raftstore.client import Client
 
 TIMEOUT_S = 30

@@ -22,7 +22,7 @@ from control.apiserver.store.cache import Cache
 from control.apiserver.store.encryption import Encryptor
 from control.apiserver.store.node_graph import PODS, NodeGraph
 from control.apiserver.store.storage import NO_ENCRYPTION, PAGE, ROOT, Stored, decode
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.etcd import kv_pb2, rpc_pb2
 from raftstore.client import Client, prefix_end
 from raftstore.client import errors as etcd_errors

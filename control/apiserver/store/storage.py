@@ -18,7 +18,7 @@ from control.api.serialization.scalars import canonical
 from control.apiserver.store.encryption import Encryptor
 from control.apiserver.store.journal import Journal
 from control.apiserver.store.preconditions import NOTHING, Basis, Companion, Outdated
-from knarr.offload import compute
+from knarr.concurrency.offload import compute
 from protos.etcd.kv_pb2 import KeyValue
 from protos.etcd.rpc_pb2 import RequestOp, StatusResponse, TxnResponse
 from raftstore.client import Client, compare_mod, op_delete, op_put, op_range, prefix_end

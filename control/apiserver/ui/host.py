@@ -3,7 +3,7 @@
 | GET /ui/host/... | response | for whom |
 | --- | --- | --- |
 | ``network`` | the forwarded ports of a rootless cluster, and /etc/hosts | any session (both are public) |
-| ``containers`` | some fields of each container | sessions with engine access (``knarr.engine_access``) |
+| ``containers`` | some fields of each container | sessions with engine access (``knarr.containers.engine_access``) |
 | ``containers/ID/log`` | the last lines of its log, as text; with ``?since=SECONDS``, they have timestamps | the same |
 | ``images``, ``volumes`` | their names and ages, and the containers that use them | the same |
 
@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from control.api import errors
-from knarr.engine_access import key_file, proof_of
-from knarr.files import replacing
+from knarr.containers.engine_access import key_file, proof_of
+from knarr.storage.files import replacing
 
 if TYPE_CHECKING:
     from aiohttp import web

@@ -14,7 +14,7 @@ from control.api.errors import ApiError, InternalError
 from control.client.http.login import Credentials, Login
 from control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
 from control.client.http.proxy import Proxy, proxy_for, route_error
-from knarr import portable
+from knarr.installation import portable
 
 CHECK_S = 60.0
 """How often the client certificate file is checked for changes, in seconds."""

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from control.api.errors import Unauthorized
 from control.client.kubeconfig import pem_file, plugin_command
-from knarr.text import decode_text
-from knarr.user_files import read_file, read_repeatably
+from knarr.formats.text import decode_text
+from knarr.storage.user_files import read_file, read_repeatably
 
 if TYPE_CHECKING:
     from control.client.http.oidc import OidcProvider

@@ -118,7 +118,7 @@ def connection_error(server: str, err: Exception, is_unsent: bool = False, secre
 
     ``secrets`` are those that ``err`` may quote.
     """
-    from knarr.redaction import redact
+    from knarr.formats.redaction import redact
 
     server, cause = redact(server), redact(str(getattr(err, "strerror", "") or err), secrets)
     if isinstance(err, TimeoutError) and not is_unsent:

@@ -8,7 +8,7 @@ from urllib.parse import unquote, urlsplit
 from control.api.errors import ApiError
 from control.client.http.login import Login
 from control.client.http.messages import connection_error
-from knarr.http_proxy import UrlLogin, normalize_proxy, proxy_of
+from knarr.network.http_proxy import UrlLogin, normalize_proxy, proxy_of
 from knarr.rpc.tls import default_context
 
 PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}

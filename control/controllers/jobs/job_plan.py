@@ -36,7 +36,7 @@ from control.controllers.jobs.tracking import (
 )
 from control.controllers.workloads.ownership import Claim, claim, pod_from
 from control.controllers.workloads.replicaset_plan import BURST, deletion_rank
-from knarr.leniencies import Leniency
+from knarr.containers.leniencies import Leniency
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
 

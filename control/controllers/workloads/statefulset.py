@@ -9,7 +9,7 @@ from control.controllers.indexers import list_by_stem
 from control.controllers.workloads.revision_owner import RevisionedOwner
 from control.controllers.workloads.revisions import HASH_LABEL
 from control.controllers.workloads.statefulset_plan import Actions, reconcile
-from knarr.leniencies import Leniency
+from knarr.containers.leniencies import Leniency
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 

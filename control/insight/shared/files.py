@@ -7,7 +7,7 @@ from posixpath import basename, dirname
 from control.insight.checklist import Checklist
 from control.insight.formatting import Finding, amount, because, join_names
 from control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
-from knarr import single_id
+from knarr.containers import single_id
 
 ABSOLUTE_PATH = re.compile(r"(?<![\w.])/[\w./-]+")
 MISSING = "no such file|not found|not exist|ENOENT"

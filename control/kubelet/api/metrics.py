@@ -8,7 +8,7 @@ from control.api.formats.times import parse_rfc3339
 from control.kubelet.api.summary import disk_fields
 from control.kubelet.api.volumestats import VolumeUsage
 from control.kubelet.worker import PodWorker
-from knarr.metrics import Text
+from knarr.processes.metrics import Text
 from protos.cri import runtime_pb2 as cri
 
 KINDS = {cri.COUNTER: "counter", cri.GAUGE: "gauge"}

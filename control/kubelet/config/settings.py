@@ -14,8 +14,8 @@ from control.api.formats import quantity
 from control.api.serialization.decode import DecodeError
 from control.api.serialization.documents import yaml_documents
 from control.kubelet.config.thresholds import SettingError, Threshold, parse_thresholds
-from knarr.text import decode_text
-from knarr.units import duration_s
+from knarr.formats.text import decode_text
+from knarr.formats.units import duration_s
 
 API_VERSION, KIND = "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration"
 EVICTION_HARD = {

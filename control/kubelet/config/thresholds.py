@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from fractions import Fraction
 
 from control.api.formats import quantity
-from knarr.units import duration_s
+from knarr.formats.units import duration_s
 
 MEMORY, DISK, PIDS = "MemoryPressure", "DiskPressure", "PIDPressure"
 

@@ -15,8 +15,8 @@ from weakref import WeakValueDictionary
 from control.kubelet.cri.keyring import credentials
 from control.kubelet.cri.pullrecords import PullRecords
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from knarr.leniencies import REASON, Leniency
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
+from knarr.containers.leniencies import REASON, Leniency
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Any
 
-from knarr.image_names import decode_auth, login_host, repository_of
+from knarr.containers.image_names import decode_auth, login_host, repository_of
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

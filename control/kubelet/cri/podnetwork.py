@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from knarr import containerd
-from knarr.files import replace_file
+from knarr.containers import containerd
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
+from knarr.storage.files import replace_file
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

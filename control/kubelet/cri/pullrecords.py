@@ -19,8 +19,8 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 
 from control.kubelet.storage.records import read_record
-from knarr.files import make_directory, remove_durably, replace_file
-from knarr.image_names import repository_of
+from knarr.containers.image_names import repository_of
+from knarr.storage.files import make_directory, remove_durably, replace_file
 from protos.cri import runtime_pb2 as cri
 
 PRIVATE, PUBLIC, PULLING = ".private", ".public", ".pulling"

@@ -21,8 +21,8 @@ from control.kubelet.decisions.state import (
     sandbox_of,
     with_sandbox_metadata,
 )
-from knarr import containerd
-from knarr.redaction import redact
+from knarr.containers import containerd
+from knarr.formats.redaction import redact
 from knarr.rpc.http2.channel import Channel
 from knarr.rpc.serving import UNIX_PING_INTERVAL_S
 from protos.cri import runtime_pb2 as cri

@@ -27,7 +27,7 @@ from control.kubelet.decisions.state import (
     POD_UID,
     RESTART_COUNT,
 )
-from knarr import stop_plan
+from knarr.containers import stop_plan
 from knarr.linux import resolver
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core

@@ -26,7 +26,7 @@ from control.kubelet.housekeeping.image_gc import ImageCollector, Warn
 from control.kubelet.housekeeping.signals import SignalReader
 from control.kubelet.housekeeping.usage_meter import UsageMeter
 from control.kubelet.worker import PodWorker
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 
 log = logging.getLogger(__name__)
 

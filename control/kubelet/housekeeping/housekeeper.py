@@ -16,7 +16,7 @@ from control.kubelet.logs.rotator import Rotator, RunningLog
 from control.kubelet.node.machine import Machine
 from control.kubelet.shared_state import Services
 from control.kubelet.worker import PodWorker
-from knarr.leniencies import Leniency
+from knarr.containers.leniencies import Leniency
 from protos.k8s import core_v1_pb2 as core
 
 TRANSITION_REASONS = {

@@ -12,8 +12,8 @@ from pathlib import Path
 from control.kubelet.config.settings import LogPolicy
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.logs.rotation_plan import Rotation, plan_rotation
-from knarr.clock import until_tick
-from knarr.tasks import in_thread
+from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

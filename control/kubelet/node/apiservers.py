@@ -6,7 +6,7 @@ from pathlib import Path
 
 from control.api.cluster.apiservers import KEY, LAN, NAME, NAMESPACE
 from control.client import Client, Informer
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)

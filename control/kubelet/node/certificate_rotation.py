@@ -16,8 +16,8 @@ from cryptography import x509
 
 from control.api.security import nodecertificates
 from control.client import Client, errors
-from knarr import clock
-from knarr.files import replace_file
+from knarr.concurrency import clock
+from knarr.storage.files import replace_file
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 log = logging.getLogger(__name__)

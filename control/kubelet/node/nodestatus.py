@@ -21,7 +21,7 @@ from control.kubelet.cri.podnetwork import PodNetwork
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 from control.kubelet.decisions.hugepages import PREFIX
 from control.kubelet.node.machine import Machine
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 from knarr.linux.privileges import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core

@@ -13,7 +13,7 @@ from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from knarr.stop_plan import PreStop
+    from knarr.containers.stop_plan import PreStop
 
 
 class HookFailed(Exception):

@@ -25,7 +25,7 @@ from control.kubelet.probing import redirects
 from control.kubelet.probing.http import Http
 from control.kubelet.probing.loopback import from_node
 from control.relay import http_error
-from knarr.tasks import start_task
+from knarr.concurrency.tasks import start_task
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.intstr_pb2 import IntOrString

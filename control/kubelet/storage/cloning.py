@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from knarr.files import make_directory, sync_directory
 from knarr.linux.trees import remove_tree
+from knarr.storage.files import make_directory, sync_directory
 
 
 def clone_directory(source: Path, target: Path) -> None:

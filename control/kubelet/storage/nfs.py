@@ -11,7 +11,7 @@ from pathlib import Path
 from control.api.storage import claims
 from control.kubelet.decisions.env import ConfigError
 from control.kubelet.storage.mounts import mount_points_in
-from knarr import subprocesses
+from knarr.processes import subprocesses
 from protos.k8s import core_v1_pb2 as core
 
 MOUNT_S = 60.0

@@ -15,9 +15,9 @@ from control.api.storage import claims
 from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder
 from control.kubelet.storage.cloning import clone_directory
-from knarr.files import make_directory, sync_directory
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.trees import remove_tree
-from knarr.tasks import in_thread
+from knarr.storage.files import make_directory, sync_directory
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import StorageClass
 

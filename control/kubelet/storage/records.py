@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from knarr.files import make_directory, replace_file
+from knarr.storage.files import make_directory, replace_file
 
 
 def write_record(record: Path, content: object) -> None:

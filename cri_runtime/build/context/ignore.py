@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from cri_runtime.build.errors import BuildError
-from knarr.text import decode_text
+from knarr.formats.text import decode_text
 
 DOCKERIGNORE = ".dockerignore"
 _CHAR = r"(?:\\.|[^\\\]-])"

@@ -60,7 +60,7 @@ def download(url: str, opened: ExitStack) -> IO[bytes]:
     import urllib.error
     import urllib.request
 
-    from knarr.http_proxy import open_url, split_login
+    from knarr.network.http_proxy import open_url, split_login
 
     request = urllib.request.Request(url, headers={"Accept-Encoding": "identity", "User-Agent": "knarr"})
     url, _ = split_login(url)

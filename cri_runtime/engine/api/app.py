@@ -37,9 +37,9 @@ from cri_runtime.engine.api.httputils import (
 )
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, NotModified, to_engine_error
-from knarr.disk_reserve import make_room
-from knarr.redaction import redact
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
+from knarr.formats.redaction import redact
+from knarr.storage.disk_reserve import make_room
 
 if TYPE_CHECKING:
     from aiohttp.typedefs import Handler

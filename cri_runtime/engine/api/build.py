@@ -25,7 +25,7 @@ from cri_runtime.engine.go_json import Map, Pointer, conform
 from cri_runtime.engine.images.names import new_name
 from cri_runtime.engine.images.registries import decode_auth_header, logins_of, platform_of
 from cri_runtime.images.errors import ImageError
-from knarr.redaction import redact
+from knarr.formats.redaction import redact
 from protos.knarr import images_pb2 as pb
 
 routes = web.RouteTableDef()

@@ -21,7 +21,7 @@ from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.go_json import NoAction
 from cri_runtime.engine.images import archives, listing, names, registries
 from cri_runtime.engine.model.settings import CONFIG
-from knarr.redaction import redact
+from knarr.formats.redaction import redact
 from protos.knarr import images_pb2 as pb
 
 routes = web.RouteTableDef()

@@ -20,7 +20,7 @@ from cri_runtime.engine.model.views import timestamp
 from cri_runtime.engine.networks import endpoints
 from cri_runtime.engine.networks.definition import REQUEST, Network, unsupported_settings
 from cri_runtime.engine.networks.networks import Networks
-from knarr.tasks import shielded
+from knarr.concurrency.tasks import shielded
 
 routes = web.RouteTableDef()
 

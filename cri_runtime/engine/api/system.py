@@ -21,10 +21,10 @@ from cri_runtime.engine.images import listing
 from cri_runtime.engine.model import views
 from cri_runtime.engine.model.settings import LOG_DRIVERS
 from cri_runtime.images.oci.manifest import Platform
-from knarr import single_id
+from knarr.containers import single_id
+from knarr.installation.release import release
 from knarr.linux import forwarding
 from knarr.linux.privileges import PRIVILEGES
-from knarr.release import release
 from protos.cri import runtime_pb2 as cri
 
 routes = web.RouteTableDef()

@@ -14,9 +14,9 @@ from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, is_archiv
 from cri_runtime.build.parser import BYTES_MAX
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest
-from knarr.redaction import redact
+from knarr.concurrency.tasks import shielded
+from knarr.formats.redaction import redact
 from knarr.rpc.blocking_client import CallFailed
-from knarr.tasks import shielded
 from protos.knarr import images_pb2 as pb
 
 Send = Callable[[dict[str, Any]], Awaitable[None]]

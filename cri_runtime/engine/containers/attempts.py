@@ -23,11 +23,11 @@ from cri_runtime.engine.volumes import Volumes
 from cri_runtime.pod import extensions
 from cri_runtime.pod.rootfs import fill_volumes
 from cri_runtime.pod.users import read_from_layers
-from knarr.files import make_directory, replace_file
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.mount import mount, umount2
-from knarr.tasks import in_thread
+from knarr.storage.files import make_directory, replace_file
 from protos.cri import runtime_pb2 as cri
 
 RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}

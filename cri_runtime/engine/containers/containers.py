@@ -34,9 +34,9 @@ from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import ANONYMOUS
 from cri_runtime.pod.extensions import CONTAINER, is_restartable
 from cri_runtime.pod.keep_id import host_ids
+from knarr.concurrency.tasks import in_thread, shielded
 from knarr.linux.privileges import PRIVILEGES
 from knarr.rpc.blocking_client import CallFailed
-from knarr.tasks import in_thread, shielded
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
 

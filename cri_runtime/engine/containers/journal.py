@@ -14,8 +14,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from cri_runtime.engine import stored
-from knarr.files import make_directory, remove_durably, replace_file
-from knarr.stored_records import from_stored
+from knarr.storage.files import make_directory, remove_durably, replace_file
+from knarr.storage.stored_records import from_stored
 
 
 @dataclass(frozen=True)

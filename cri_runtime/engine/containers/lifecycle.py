@@ -67,10 +67,10 @@ from cri_runtime.engine.model.start_errors import CANNOT_START, container_error
 from cri_runtime.engine.model.translate import stop_timeout_s
 from cri_runtime.engine.runtime import Process, Runtime
 from cri_runtime.pod.lifecycle import LOST_CODE
+from knarr.concurrency.tasks import run_all, shielded
 from knarr.linux import compat
 from knarr.linux.trees import remove_tree
 from knarr.rpc.blocking_client import CallFailed
-from knarr.tasks import run_all, shielded
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

@@ -15,8 +15,8 @@ from cri_runtime.engine.model.docker_types import (
 from cri_runtime.engine.model.record import Container, Document
 from cri_runtime.engine.runtime import runtime_paths
 from cri_runtime.images.docker_format import familiar
-from knarr.redaction import redact
-from knarr.tasks import shielded
+from knarr.concurrency.tasks import shielded
+from knarr.formats.redaction import redact
 from protos.knarr import images_pb2 as pb
 
 

@@ -71,7 +71,7 @@ async def publish_tags(engine: Engine, image_id: str, names: list[str]) -> None:
 
 async def replicate(engine: Engine, names: list[str]) -> None:
     """Copy images to the cluster's other nodes. A node that fails gets them at the next ``ctl up``."""
-    from knarr.image_replication import replica_endpoints, replicate_images
+    from knarr.containers.image_replication import replica_endpoints, replicate_images
 
     endpoint = engine.runtime.endpoint
     others = replica_endpoints(engine.state_dir, Path(endpoint.removeprefix("unix://")).parent)

@@ -12,7 +12,7 @@ from cri_runtime.engine.errors import BadRequest, EngineError, NotFound, Unautho
 from cri_runtime.engine.images.names import find, inspect, reference_of
 from cri_runtime.images.docker_format import repository
 from cri_runtime.images.oci.reference import Reference
-from knarr.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host
+from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host
 from knarr.rpc.blocking_client import CallFailed
 from protos.knarr import images_pb2 as pb
 

@@ -18,7 +18,7 @@ from cri_runtime.engine.model.docker_types import (
     HostConfig,
 )
 from cri_runtime.engine.model.record import Container, Document, Mount, Port, State
-from knarr.stored_records import from_stored
+from knarr.storage.stored_records import from_stored
 
 _CONFIG = {
     "Image": "image",

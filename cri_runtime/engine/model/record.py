@@ -21,8 +21,8 @@ from cri_runtime.engine.model.docker_types import (
     Health,
     HostConfig,
 )
-from knarr.files import replace_file
-from knarr.stored_records import from_stored
+from knarr.storage.files import replace_file
+from knarr.storage.stored_records import from_stored
 
 log = logging.getLogger(__name__)
 

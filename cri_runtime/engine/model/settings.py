@@ -20,7 +20,7 @@ from cri_runtime.engine.model.restarts import check_policy, has_policy
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.extensions import LIMITS
 from cri_runtime.pod.signals import number_of
-from knarr.units import parse_size
+from knarr.formats.units import parse_size
 
 MEMORY_MIN, SHM_BYTES = 6 << 20, 64 << 20
 LOG_SIZE, LOG_FILES = "20m", "5"

@@ -15,7 +15,7 @@ from cri_runtime.engine.model.docker_types import (
 from cri_runtime.engine.model.record import LOG_NAME, Container, Mount, Port
 from cri_runtime.engine.model.settings import TRUE, log_limits, parse_signal, security_options
 from cri_runtime.pod import extensions, signals
-from knarr import stop_plan
+from knarr.containers import stop_plan
 from protos.cri import runtime_pb2 as cri
 
 STOP_TIMEOUT_S = 10

@@ -13,7 +13,7 @@ from cri_runtime.engine.model.docker_types import (
 from cri_runtime.engine.model.record import Container, Document, Mount
 from cri_runtime.engine.model.settings import parse_port, security_options
 from cri_runtime.pod.system_paths import MASKED, READONLY
-from knarr.units import human_duration
+from knarr.formats.units import human_duration
 from protos.knarr.pods_pb2 import ContainerLayout
 
 STATES = ("created", "running", "paused", "restarting", "removing", "exited", "dead")

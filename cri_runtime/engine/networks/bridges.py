@@ -17,9 +17,9 @@ from cri_runtime.engine.networks.definition import Network, Pool, free_subnet, o
 from cri_runtime.linux import links
 from cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
 from cri_runtime.network.node import remove_user_bridge
+from knarr.concurrency.tasks import in_thread
 from knarr.linux import forwarding, locks, resolver
 from knarr.linux.netlink import Netlink
-from knarr.tasks import in_thread
 
 
 class Bridges:

@@ -34,8 +34,8 @@ from cri_runtime.network.bridge import BridgeNetwork
 from cri_runtime.network.errors import AddressTaken, NetworkError
 from cri_runtime.network.node import USER_BRIDGES
 from cri_runtime.pod import files
-from knarr.files import TEMP_SUFFIX, make_directory, remove_durably, replace_file
-from knarr.stored_records import from_stored
+from knarr.storage.files import TEMP_SUFFIX, make_directory, remove_durably, replace_file
+from knarr.storage.stored_records import from_stored
 
 log = logging.getLogger(__name__)
 

@@ -18,10 +18,10 @@ from cri_runtime.engine.networks.definition import BRIDGE, POD_NETWORKS, Network
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.linux import links
 from cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from knarr.linux.netlink import Netlink
 from knarr.linux.netns import entered
-from knarr.tasks import in_thread
 from protos.knarr import pods_pb2
 
 

@@ -14,8 +14,8 @@ from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input
 from cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, open_connection
+from knarr.concurrency.tasks import race
 from knarr.streams.transport import in_background
-from knarr.tasks import race
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

@@ -19,9 +19,9 @@ from cri_runtime.engine.model.start_errors import exec_error
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys
 from cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, StreamConnection, open_connection
+from knarr.concurrency.tasks import race
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background
-from knarr.tasks import race
 from protos.cri import runtime_pb2 as cri
 
 CONFIG = schema_of(ExecConfig)

@@ -22,12 +22,12 @@ from cri_runtime.engine.volumes import Volumes
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.layers.tree import Rel, resolve, split
 from cri_runtime.pod.rootfs import Bind, mount_root
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.layer_diff import changes_in
 from knarr.linux.paths import Held, openat2
-from knarr.tasks import in_thread
 
 KINDS = "CAD"
 """Changed, added and deleted, in the order of Docker's numbers."""

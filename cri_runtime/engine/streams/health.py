@@ -21,8 +21,8 @@ from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.model.views import timestamp
 from cri_runtime.engine.streams.client_io import OutputBuffer
 from cri_runtime.engine.streams.execs import Execs
+from knarr.formats.units import format_duration
 from knarr.streams.channels import STDERR, STDOUT
-from knarr.units import format_duration
 
 RESULTS_MAX = 5
 OUTPUT_BYTES_MAX = 4096

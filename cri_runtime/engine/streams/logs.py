@@ -10,11 +10,11 @@ from typing import Any
 from urllib.parse import quote_plus
 
 from cri_runtime.engine.filters import regex_search
-from knarr import inotify
-from knarr.crilog import Formatter, parse
-from knarr.logreader import LogReader
+from knarr.concurrency.tasks import race
+from knarr.containers.crilog import Formatter, parse
+from knarr.containers.logreader import LogReader
+from knarr.processes import inotify
 from knarr.streams.channels import STDERR, STDOUT
-from knarr.tasks import race
 
 BATCH_BYTES = 64 << 10
 """How much of the file goes into one batch. A stalled client keeps a few batches in memory."""

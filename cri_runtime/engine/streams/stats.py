@@ -10,8 +10,8 @@ from cri_runtime.cgroups import Cgroups, Usage
 from cri_runtime.cgroups.files import read
 from cri_runtime.engine.errors import EngineError, Unsupported
 from cri_runtime.engine.model.views import timestamp
-from knarr import subprocesses
 from knarr.linux import procfs
+from knarr.processes import subprocesses
 
 TICKS = os.sysconf("SC_CLK_TCK")
 TITLES = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]

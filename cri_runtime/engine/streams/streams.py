@@ -19,7 +19,7 @@ from cri_runtime.engine.streams.execs import Execs, require_running
 from cri_runtime.engine.streams.files import Files
 from cri_runtime.engine.streams.logs import LogOptions, read_log
 from cri_runtime.engine.volumes import Volumes
-from knarr.tasks import race
+from knarr.concurrency.tasks import race
 
 SAMPLE_S = 1.0
 

@@ -15,8 +15,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from cri_runtime.images.client.trust import RegistriesFileError, Trust
-from knarr.http_proxy import is_loopback
-from knarr.text import decode_text, reason
+from knarr.formats.text import decode_text, reason
+from knarr.network.http_proxy import is_loopback
 
 SYSTEM_DIRECTORIES = (Path("/etc/docker/certs.d"), Path("/etc/containers/certs.d"), Path("/etc/containerd/certs.d"))
 _CAPABILITIES = {"pull", "resolve", "push"}

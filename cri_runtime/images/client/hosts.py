@@ -27,9 +27,9 @@ from urllib.parse import quote_plus, urlsplit, urlunsplit
 
 from cri_runtime.images.client.certs import SYSTEM_DIRECTORIES, Directory, Host, read_directories, user_directories
 from cri_runtime.images.client.trust import MISSING_STAMP, RegistriesFileError, Trust, stamp
-from knarr.http_proxy import UrlLogin, is_loopback, split_login
-from knarr.image_names import DOCKER_HUB, HUB_API_HOST, login_host
-from knarr.text import decode_text, reason
+from knarr.containers.image_names import DOCKER_HUB, HUB_API_HOST, login_host
+from knarr.formats.text import decode_text, reason
+from knarr.network.http_proxy import UrlLogin, is_loopback, split_login
 
 _DOCKER_HUB_API = f"https://{HUB_API_HOST}"
 _KEYS = {"mirrors", "ca", "cert", "key", "insecure", "username", "password", "password_file"}

@@ -21,7 +21,7 @@ from cri_runtime.images.client.responses import error_from_response, format_dura
 from cri_runtime.images.client.session import Session, Token, absolute
 from cri_runtime.images.errors import ImageError, RegistryError, RegistryUnavailable
 from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, load_json
-from knarr.http_proxy import is_loopback, proxy_of, split_login
+from knarr.network.http_proxy import is_loopback, proxy_of, split_login
 
 if TYPE_CHECKING:
     import aiohttp

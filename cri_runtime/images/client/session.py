@@ -19,7 +19,7 @@ from cri_runtime.images.client.bodies import IDENTITY_ENCODING
 from cri_runtime.images.client.challenges import Challenge
 from cri_runtime.images.client.trust import system_context
 from cri_runtime.images.errors import RegistryError, RegistryUnavailable
-from knarr.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
+from knarr.network.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
 
 if TYPE_CHECKING:
     import ssl

@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
-from knarr.redaction import redact
+from knarr.formats.redaction import redact
+from knarr.formats.text import reason
 from knarr.rpc.tls import default_context
-from knarr.text import reason
 
 
 class RegistriesFileError(OSError):

@@ -23,7 +23,7 @@ from cri_runtime.images.content import cleanup
 from cri_runtime.images.errors import BlobNotFound, ContentMismatch, InvalidManifest
 from cri_runtime.images.oci.digest import Digest, Hasher
 from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
-from knarr.files import make_directory, sync_directory
+from knarr.storage.files import make_directory, sync_directory
 
 ALGORITHMS = ("sha256", "sha512")
 PARTIAL_AGE_S_MAX = 24 * 3600

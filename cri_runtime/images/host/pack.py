@@ -26,7 +26,7 @@ from cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Platform
 from cri_runtime.images.oci.reference import normalize
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import ImageStore
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 
 _DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
 """Libraries that others open by name at run time."""

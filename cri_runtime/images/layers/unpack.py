@@ -29,8 +29,8 @@ from cri_runtime.images.layers.tree import Rel, StackEntry, check_depth, is_whit
 from cri_runtime.images.layers.upper import Below, Upper
 from cri_runtime.images.layers.validation import WHITEOUT_PREFIX, check_owner, names_of, target_of
 from cri_runtime.images.layers.xattrs import set_xattr, xattr_allowed
-from knarr.files import write_all
 from knarr.linux.privileges import PRIVILEGES
+from knarr.storage.files import write_all
 
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 

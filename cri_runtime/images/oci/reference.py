@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from cri_runtime.images.errors import InvalidDigest, InvalidReference
 from cri_runtime.images.oci.digest import Digest
-from knarr.image_names import OFFICIAL, familiar, split_host
+from knarr.containers.image_names import OFFICIAL, familiar, split_host
 
 DEFAULT_TAG = "latest"
 _NAME_LENGTH_MAX = 255

@@ -12,7 +12,7 @@ from typing import Any
 
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import INDEXES, Descriptor, parse_descriptor
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 _VERSION = 1
 

@@ -31,11 +31,11 @@ from cri_runtime.images.layers.unpack import Limits, Usage, unpack
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
-from knarr.files import make_directory, replace_file, sync_directory
+from knarr.concurrency.tasks import in_thread
 from knarr.linux.bulk_sync import sync_counted_tree, sync_tree
 from knarr.linux.trees import remove_tree
-from knarr.stored_records import from_stored
-from knarr.tasks import in_thread
+from knarr.storage.files import make_directory, replace_file, sync_directory
+from knarr.storage.stored_records import from_stored
 
 log = logging.getLogger(__name__)
 

@@ -46,8 +46,8 @@ from cri_runtime.images.storage import catalog
 from cri_runtime.images.storage.image import Artifact, DiskUsage, Image, Layer, Removal
 from cri_runtime.images.storage.lookup import find_artifact, find_image, find_name, find_name_or_pinned
 from cri_runtime.images.storage.snapshots import Snapshots
-from knarr.files import make_directory
-from knarr.tasks import in_thread, shielded
+from knarr.concurrency.tasks import in_thread, shielded
+from knarr.storage.files import make_directory
 
 log = logging.getLogger(__name__)
 

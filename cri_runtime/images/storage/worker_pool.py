@@ -14,7 +14,7 @@ from typing import Any
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.layers.unpack import Limits, Usage
 from cri_runtime.images.oci.digest import Digest
-from knarr.subprocesses import Process, start, wait_for_exit
+from knarr.processes.subprocesses import Process, start, wait_for_exit
 
 _COUNT_MAX = 4
 _EXIT_TIMEOUT_S = 5.0

@@ -14,8 +14,8 @@ from contextlib import suppress
 from cri_runtime.images.errors import ImageError
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.store import ImageStore
-from knarr.files import replace_file
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
+from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)
 

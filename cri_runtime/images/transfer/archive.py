@@ -40,7 +40,7 @@ from cri_runtime.images.oci.reference import normalize, parse
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.lookup import find_name_or_pinned
 from cri_runtime.images.storage.store import ImageStore
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 
 _REF_NAME = "org.opencontainers.image.ref.name"
 _FULL_NAME = "io.containerd.image.name"

@@ -16,7 +16,7 @@ from cri_runtime.images.content.blobs import BlobStore, BlobWriter
 from cri_runtime.images.errors import ContentMismatch, RegistryUnavailable
 from cri_runtime.images.oci.manifest import Descriptor
 from cri_runtime.images.transfer.progress import Progress, Report
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 
 if TYPE_CHECKING:
     import aiohttp

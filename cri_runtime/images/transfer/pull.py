@@ -43,7 +43,7 @@ from cri_runtime.images.storage.store import Hold, ImageStore
 from cri_runtime.images.transfer.download import download
 from cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
 from cri_runtime.images.transfer.referrers import list_referrers
-from knarr.tasks import gather, in_thread
+from knarr.concurrency.tasks import gather, in_thread
 
 _Result = TypeVar("_Result")
 _ACCEPT = ", ".join((*INDEXES, *MANIFESTS))

@@ -17,7 +17,7 @@ from cri_runtime.images.oci.reference import Reference, normalize, parse
 from cri_runtime.images.storage.store import ImageStore, artifact_type_of
 from cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
 from cri_runtime.images.transfer.referrers import add_to_referrers_tag
-from knarr.tasks import gather
+from knarr.concurrency.tasks import gather
 
 if TYPE_CHECKING:
     import aiohttp

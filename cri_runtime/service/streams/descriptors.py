@@ -4,7 +4,7 @@ import asyncio
 import errno
 import os
 
-from knarr.subprocesses import wait_readable
+from knarr.processes.subprocesses import wait_readable
 
 CHUNK_BYTES = 32 << 10
 

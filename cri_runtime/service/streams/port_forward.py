@@ -4,9 +4,9 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams.forwarding import Receive, Send
 from knarr.streams.transport import READ_BYTES
-from knarr.tasks import cancel_and_wait
 
 Dialer = Callable[[int], Awaitable[socket.socket]]
 """Connects to a port inside the pod. Raises OSError; the client sees its text."""

@@ -10,10 +10,10 @@ from typing import Protocol
 
 from cri_runtime.service.streams.descriptors import read_some, write_all
 from cri_runtime.session import Session, discard
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams import status
 from knarr.streams.channels import RESIZE, STDERR, STDIN, STDOUT, Input
 from knarr.streams.resize import SizeReader
-from knarr.tasks import cancel_and_wait
 
 LINGER_S = 0.5
 """How long to wait for further output after a command's exit, seconds: a background child may keep the pipe open

@@ -12,7 +12,7 @@ from ctl.lib.errors import unreachable
 from ctl.local.state.errors import LocalClusterError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.owned_files import check_unused
-from knarr.files import make_directory
+from knarr.storage.files import make_directory
 
 TIMEOUT_S = 60.0
 

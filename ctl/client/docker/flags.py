@@ -12,9 +12,9 @@ from typing import Any
 
 from ctl.lib.console.envfiles import env_lines
 from ctl.lib.errors import fail
-from knarr import units
-from knarr.text import decode_text
-from knarr.user_files import read_repeatably
+from knarr.formats import units
+from knarr.formats.text import decode_text
+from knarr.storage.user_files import read_repeatably
 
 NUMBER_MAX = (1 << 63) - 1
 PROTOCOLS = ("tcp", "udp", "sctp")

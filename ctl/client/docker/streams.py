@@ -156,7 +156,7 @@ def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool =
 def _explain_exit(client: Client, code: int, output: bytes) -> int:
     """Print a note if a command has failed because the node has a single user ID. Returns ``code``."""
     if code:
-        from knarr import single_id
+        from knarr.containers import single_id
 
         if single_id.has_id_failure(output.decode(errors="replace").splitlines()) and has_single_id(client):
             cli.echo(f"note: {single_id.EXPLANATION}.", err=True)
@@ -165,7 +165,7 @@ def _explain_exit(client: Client, code: int, output: bytes) -> int:
 
 def has_single_id(client: Client) -> bool:
     """Whether the engine's node has only one user ID; False if the engine does not respond."""
-    from knarr.single_id import SECURITY_OPTION
+    from knarr.containers.single_id import SECURITY_OPTION
 
     with suppress(CtlError):
         return SECURITY_OPTION in (client.get("/info").get("SecurityOptions") or ())

@@ -16,7 +16,7 @@ from ctl.client.docker.engine import Client, path_of
 from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.streams import has_single_id
 from ctl.lib.errors import CtlError
-from knarr import single_id
+from knarr.containers import single_id
 from knarr.linux import procfs
 from knarr.linux.port_holder import servers
 from protos.knarr import insight_pb2 as pb

@@ -36,7 +36,7 @@ def image_command(
             endpoint = context.ensure_runtime(is_listing)
             names = run_blocking(_run(function, endpoint, {**values, "cluster": context} if with_cluster else values))
             if names and (others := context.neighbors()):
-                from knarr.image_replication import replicate_images
+                from knarr.containers.image_replication import replicate_images
 
                 with RpcErrorTranslator(endpoint):
                     run_blocking(replicate_images(endpoint, others, names))

@@ -11,8 +11,15 @@ import sys
 from types import SimpleNamespace
 
 from ctl.lib.errors import CtlError
-from knarr.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host, repository_of
-from knarr.user_files import read_repeatably
+from knarr.containers.image_names import (
+    DOCKER_HUB,
+    HUB_LOGIN_KEY,
+    HUB_SESSION_KEYS,
+    decode_auth,
+    login_host,
+    repository_of,
+)
+from knarr.storage.user_files import read_repeatably
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -255,7 +262,7 @@ def query_helper(helper: str, registry: str) -> Login | None:
 def warn_once(text: str) -> None:
     """Print a warning, unless this process has printed it before: a command reads the files several times."""
     from ctl.lib.sanitize import printable
-    from knarr.redaction import redact
+    from knarr.formats.redaction import redact
 
     if text not in _warned:
         _warned.add(text)

@@ -5,8 +5,8 @@ from pathlib import Path
 
 from ctl.client.images.client import images_at, pb
 from ctl.lib.errors import CtlError, RpcErrorTranslator
-from knarr.image_names import familiar
-from knarr.image_replication import is_knarr_runtime, replicate_images
+from knarr.containers.image_names import familiar
+from knarr.containers.image_replication import is_knarr_runtime, replicate_images
 
 
 async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path | None = None) -> None:
@@ -30,7 +30,7 @@ async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path |
 async def _ids_by_name(endpoint: str) -> dict[str, str]:
     """The image IDs by name. The IDs are empty for an external runtime."""
     if not is_knarr_runtime(endpoint):
-        from knarr import containerd
+        from knarr.containers import containerd
 
         try:
             names = containerd.images(endpoint)

@@ -7,7 +7,7 @@ import grpc
 from control.client import Client
 from ctl.client.objects.resources import one_object
 from ctl.lib.errors import CtlError
-from knarr.tasks import cancel_and_wait
+from knarr.concurrency.tasks import cancel_and_wait
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 

@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager
 
 from ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
 from ctl.lib.errors import CtlError
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.rpc.tls import default_context
 from knarr.streams.channels import STDOUT
 from knarr.streams.client import PROTOCOLS, CommandClient, ForwardFailed, PortForwardClient, unverified_tls
 from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
 from knarr.streams.websocket.handshake import UpgradeRefused, connect
-from knarr.tasks import cancel_and_wait
 
 RAW_CHUNK_BYTES = 32 << 10
 

@@ -119,7 +119,7 @@ async def read_input(fd: int = 0) -> AsyncIterator[bytes]:
 async def _readable(fd: int) -> None:
     import asyncio
 
-    from knarr.portable import can_poll
+    from knarr.installation.portable import can_poll
 
     if not can_poll(fd):
         return

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from ctl.lib.errors import CtlError
-from knarr.text import decode_text
-from knarr.user_files import BYTES_MAX, FileTooLarge, read_repeatably, read_stream
+from knarr.formats.text import decode_text
+from knarr.storage.user_files import BYTES_MAX, FileTooLarge, read_repeatably, read_stream
 
 SUFFIXES = (".yaml", ".yml", ".json")
 """Suffixes of the manifests in a directory, in upper or lower case."""
@@ -59,7 +59,7 @@ def download(url: str) -> bytes:
     from http.client import HTTPException
     from urllib.error import HTTPError
 
-    from knarr.http_proxy import open_url, split_login
+    from knarr.network.http_proxy import open_url, split_login
 
     request, url = url, split_login(url)[0]
     try:

@@ -7,8 +7,8 @@ from urllib.parse import urlsplit
 
 from ctl.lib.console.text_files import SUFFIXES, download, read_text, text_of
 from ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
-from knarr.redaction import redact
-from knarr.user_files import read_file
+from knarr.formats.redaction import redact
+from knarr.storage.user_files import read_file
 
 NAMES = ("kustomization.yaml", "kustomization.yml", "Kustomization")
 _REPOSITORY = re.compile(r"(https?|ssh|file)://|git::|github\.com[/:]|[\w.-]+@[\w.-]+[:/]")

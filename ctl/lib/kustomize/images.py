@@ -6,7 +6,7 @@ from typing import Any
 
 from ctl.lib.kustomize.field_specs import FieldSpec, Location, locate
 from ctl.lib.kustomize.resource import KustomizeError, Resources
-from knarr.image_names import split_name
+from knarr.containers.image_names import split_name
 
 _REST = r"(:[a-zA-Z0-9_.{}-]*)?(@[a-zA-Z0-9]+([.+_-][a-zA-Z0-9]+)*:[a-zA-Z0-9_.{}-]*)?"
 

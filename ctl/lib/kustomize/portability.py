@@ -10,7 +10,7 @@ import yaml
 
 from ctl.lib.kustomize.files import is_inline
 from ctl.lib.parsing import cli
-from knarr.leniencies import WARNING
+from knarr.containers.leniencies import WARNING
 
 
 class Difference(Enum):

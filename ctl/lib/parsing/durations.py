@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 
 from ctl.lib.errors import CtlError
-from knarr import units
+from knarr.formats import units
 
 
 def parse_duration(text: str) -> float:

@@ -12,7 +12,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.printing.table import CRICTL
 from ctl.lib.printing.table import render as render_table
-from knarr.units import human_duration
+from knarr.formats.units import human_duration
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -18,8 +18,8 @@ from ctl.local.backup.checksums import Checksum, Damaged, is_checksums, record_f
 from ctl.local.backup.images import check_images, share_images
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
-from knarr.files import make_directory
 from knarr.linux.bulk_sync import sync_tree
+from knarr.storage.files import make_directory
 
 FORMAT = 1
 CONTENTS, OBJECTS, VOLUMES = "contents.json", "backup.tar", "volumes"

@@ -16,7 +16,7 @@ from cri_runtime.images.oci.manifest import Descriptor, Manifest, parse_document
 from cri_runtime.images.storage import catalog
 from ctl.lib.errors import CtlError
 from ctl.local.backup.checksums import Checksum, Damaged, verify_files
-from knarr.image_names import familiar
+from knarr.containers.image_names import familiar
 
 STORE = Path("cri", "images")
 CATALOG, BLOBS, BUILD_CACHE = "catalog.json", "blobs", "build-cache"

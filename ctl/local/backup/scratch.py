@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from knarr.files import fsync, make_directory, sync_directory
+from knarr.storage.files import fsync, make_directory, sync_directory
 
 NEW, OLD = "new", "old"
 """The result, and the directory that it replaces."""

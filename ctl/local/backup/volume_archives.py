@@ -16,9 +16,9 @@ from pathlib import Path
 from ctl.lib.errors import CtlError
 from ctl.local.backup.checksums import Damaged
 from ctl.local.state.layout import Layout
-from knarr.files import make_directory
 from knarr.linux import archives
 from knarr.linux.paths import Held
+from knarr.storage.files import make_directory
 
 PACK, UNPACK = "pack", "unpack"
 TOP = "volume"

@@ -6,8 +6,8 @@ from ipaddress import IPv4Network
 from ctl.local.doctor.facts import Facts
 from ctl.local.doctor.finding import Finding, error, note, ok, warning
 from ctl.local.state.settings import NETWORKS, Settings
-from knarr.http_proxy import is_exempt
 from knarr.linux import resolver
+from knarr.network.http_proxy import is_exempt
 
 PROXIES = ("http_proxy", "https_proxy", "all_proxy")
 

@@ -10,7 +10,7 @@ from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import ETCD, ETCD_CA, Layout
 from ctl.local.state.pki import create_self_signed, write_private
 from ctl.local.state.settings import Settings, flag, read_settings
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 
 @dataclass(frozen=True)

@@ -20,10 +20,10 @@ from ctl.local.state.components import POD_LOGS, runtime
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.settings import Settings
-from knarr import tunnels
 from knarr.linux import procfs
 from knarr.linux.constants import MNT_DETACH, RTPROT_PODS, UMOUNT_NOFOLLOW
 from knarr.linux.mount import umount2
+from knarr.network import tunnels
 
 if TYPE_CHECKING:  # 'ctl up' imports this module, but rarely uses it
     from pyroute2 import IPRoute

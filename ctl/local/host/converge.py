@@ -17,8 +17,8 @@ from ctl.local.state.mirror import write_registries
 from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import reserve
 from ctl.local.state.settings import write_settings
-from knarr.files import replace_file
-from knarr.tasks import shielded
+from knarr.concurrency.tasks import shielded
+from knarr.storage.files import replace_file
 
 HEALTH_DEADLINE_S = 360.0
 """The timeout for a component that hangs; one that exits is reported at once. Waits for CPU or disk do not count."""

@@ -15,8 +15,8 @@ from ctl.local.host import systemd
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
-from knarr import subprocesses
-from knarr.files import replace_file
+from knarr.processes import subprocesses
+from knarr.storage.files import replace_file
 
 DEFAULT_SOCKET = Path("/run/docker.sock")
 """The default socket of Docker clients, also known as /var/run/docker.sock."""

@@ -10,9 +10,9 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
-from knarr import containerd
+from knarr.concurrency.tasks import gather
+from knarr.containers import containerd
 from knarr.rpc.serving import open_channel
-from knarr.tasks import gather
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 

@@ -1,4 +1,4 @@
-"""Stops a node's pods gracefully through CRI, by the stop plans of their containers (``knarr/stop_plan.py``).
+"""Stops a node's pods gracefully through CRI, by the stop plans of their containers (``knarr/containers/stop_plan.py``).
 
 It needs neither the kubelet nor the API server. The kubelet must not be running, or it would restart the containers.
 """
@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import grpc
 
 from ctl.local.host.converge import Reporter
-from knarr import stop_plan
+from knarr.containers import stop_plan
 from knarr.linux import netns, resolver
 from knarr.rpc.serving import open_channel
 from protos.cri import runtime_pb2 as cri

@@ -16,9 +16,9 @@ from typing import Protocol
 
 from ctl.local.state.components import Component
 from ctl.local.state.layout import Layout
-from knarr.files import replace_file
 from knarr.linux import compat, procfs
-from knarr.stored_records import from_stored
+from knarr.storage.files import replace_file
+from knarr.storage.stored_records import from_stored
 
 TAIL_LINES = 15
 

@@ -19,7 +19,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
-from knarr.shadowing import HOME, NAMES
+from knarr.installation.shadowing import HOME, NAMES
 
 FORWARDER_TIMEOUT_S = 30.0
 """How long to wait for the monitor to start a new port forwarder."""

@@ -19,7 +19,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.resolution import resolve_settings
-from knarr.tasks import expected_errors
+from knarr.concurrency.tasks import expected_errors
 
 ACTION = "using the node runtime"
 

@@ -157,7 +157,7 @@ def in_load_order(components: Sequence[Component]) -> list[Component]:
 
 
 def fork_server(desired: Sequence[Component], loads_all: bool = True) -> list[str]:
-    """The command line of a fork server for these components (see ``knarr.forks``). Pure.
+    """The command line of a fork server for these components (see ``knarr.processes.forks``). Pure.
 
     Without ``loads_all``, it imports the modules of only the first component, and :func:`load` adds the others.
     """
@@ -165,7 +165,7 @@ def fork_server(desired: Sequence[Component], loads_all: bool = True) -> list[st
     for component in desired if loads_all else in_load_order(desired)[:1]:
         modules |= dict.fromkeys(modules_of(component))
     padding = max(len(os.fsencode("\0".join(component.argv))) for component in desired)
-    return [sys.executable, "-P", "-m", "knarr.forks", *modules, "." * padding]
+    return [sys.executable, "-P", "-m", "knarr.processes.forks", *modules, "." * padding]
 
 
 def warm(layout: Layout, absent: Sequence[Component], meanwhile: Callable[[], None], loads_all: bool) -> None:

@@ -17,8 +17,8 @@ from pathlib import Path
 from ctl.lib.defaults import rootless_user
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
-from knarr.files import replace_file
 from knarr.linux import procfs
+from knarr.storage.files import replace_file
 
 IS_USER_UNIT = bool(rootless_user())
 CONFIG = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))  # noqa: PTH111 - Path may raise

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 KEY_BYTES = 32
 

@@ -4,7 +4,7 @@ import json
 
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.nodes import nodes
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 
 def write_kubeconfigs(cluster: LocalCluster) -> None:

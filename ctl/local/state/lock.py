@@ -16,9 +16,9 @@ from ctl.local.state.errors import NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.owned_files import check_unused
 from ctl.local.state.staging import STAGE, roll_back
-from knarr.disk_reserve import make_room
-from knarr.files import make_directory
 from knarr.linux import locks
+from knarr.storage.disk_reserve import make_room
+from knarr.storage.files import make_directory
 
 REMINDER_S = 25.0
 """The delay after which a command reports what it is waiting for."""

@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
-from knarr.files import replace_file
-from knarr.user_files import read_file
+from knarr.storage.files import replace_file
+from knarr.storage.user_files import read_file
 
 TEMPLATE = """# How the node runtime reaches registries: one table per registry. Loopback ones need none.
 #
@@ -59,7 +59,7 @@ def write_registries(cluster: LocalCluster) -> None:
 
 def _mirrors(layout: Layout, name: str) -> list[str]:
     # Imported here, because a program that only starts clusters may have another package named knarr.
-    from knarr.text import decode_text
+    from knarr.formats.text import decode_text
 
     try:
         body = tomllib.loads(decode_text(read_file(layout.registries)))

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from knarr.text import decode_text
-from knarr.units import duration_s, parse_size
-from knarr.user_files import read_repeatably
+from knarr.formats.text import decode_text
+from knarr.formats.units import duration_s, parse_size
+from knarr.storage.user_files import read_repeatably
 
 NODES, PLANES, BACKUPS = "nodes", "control planes", "backups"
 """The receivers of a setting: every host that joins, a control plane that joins, and a restored cluster."""

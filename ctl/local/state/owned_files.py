@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
-from knarr.files import SHARED_TEMP_PREFIX, TEMP_SUFFIX
+from knarr.storage.files import SHARED_TEMP_PREFIX, TEMP_SUFFIX
 
 NAMES = frozenset(
     (

@@ -22,7 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER, STORE_CA, STORE_CLIENT
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 CA_LIFETIME = timedelta(days=3650)
 LEAF_LIFETIME = timedelta(days=365)

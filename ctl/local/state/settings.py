@@ -30,7 +30,7 @@ from ctl.local.state.options import (
     switches,
 )
 from ctl.local.state.upgrade_notes import mark_current
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS

@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
 from ctl.local.state.owned_files import SCRATCH_PREFIX
-from knarr.files import make_directory, remove_durably, replace_file, sync_directory
+from knarr.storage.files import make_directory, remove_durably, replace_file, sync_directory
 
 STAGE = f"{SCRATCH_PREFIX}staging"
 JOURNAL = f"{SCRATCH_PREFIX}journal"

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from ctl.local.state.layout import Layout
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 
 
 @dataclass(frozen=True)

@@ -17,7 +17,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.pki import METRICS_SERVICE
 from ctl.local.upstream import ingress_warning, roles
-from knarr.files import replace_file
+from knarr.storage.files import replace_file
 from protos.k8s.apiregistration_v1_pb2 import APIService
 from protos.k8s.core_v1_pb2 import ConfigMap, Service, ServiceAccount
 

@@ -34,10 +34,10 @@ from ctl.local.upstream.binaries import (
     check_directory,
     require_supported,
 )
-from knarr import portable
-from knarr.files import replacing, sync_directory
-from knarr.http_proxy import open_url, proxy_of, split_login
+from knarr.installation import portable
 from knarr.linux.architecture import architecture
+from knarr.network.http_proxy import open_url, proxy_of, split_login
+from knarr.storage.files import replacing, sync_directory
 
 MIRROR_VARIABLE = "KNARR_KUBERNETES_MIRROR"
 RELEASE_SITE = "https://dl.k8s.io"

@@ -18,7 +18,7 @@ from ctl.lib.parsing import cli
 from ctl.local.host.clients import kubelet_of, other_nodes
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
-from knarr.image_replication import CHUNK_BYTES
+from knarr.containers.image_replication import CHUNK_BYTES
 from knarr.rpc.blocking_client import CallFailed
 from knarr.rpc.serving import open_channel
 from protos.knarr.node_pb2 import ImageRequest

@@ -24,9 +24,9 @@ from ctl.lib.parsing.flags import warn_ignored
 from ctl.projects.build.context import DOCKERFILE, read_dockerfile, read_ignore
 from ctl.projects.build.named_contexts import named_contexts
 from ctl.projects.build.output import parse_output, write_output
-from knarr.image_names import familiar
+from knarr.containers.image_names import familiar
 from knarr.rpc.blocking_client import CallFailed
-from knarr.user_files import read_file, read_stream
+from knarr.storage.user_files import read_file, read_stream
 
 if TYPE_CHECKING:
     from ctl.client.context import Context

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from ctl.lib.errors import CtlError
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 DOCKERFILE = "Dockerfile"
 

@@ -11,7 +11,7 @@ from cri_runtime.build import parser, plan
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.expansion import WordError, expand
 from cri_runtime.build.instructions import Arg, Copy, Env, Run, Workdir, read
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 _VARIABLE = re.compile(r"\$\{?(\w+)")
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from ctl.client.images.client import pb
 from ctl.lib.errors import CtlError
-from knarr.files import replacing
+from knarr.storage.files import replacing
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub

@@ -10,8 +10,8 @@ from cri_runtime.build.instructions import read
 from ctl.projects.build.context import find_dockerfile
 from ctl.projects.compose.model import Service
 from ctl.projects.compose.project import Project
-from knarr.image_names import repository_of, split_name
-from knarr.user_files import read_file
+from knarr.containers.image_names import repository_of, split_name
+from knarr.storage.user_files import read_file
 
 
 def full_name(image: str) -> str:

@@ -27,8 +27,8 @@ from ctl.projects.compose.project import RESOURCES, Project, may_be_one_shot, re
 from ctl.projects.compose.schema import Data
 from ctl.projects.compose.security import network_policy, security_context
 from ctl.projects.compose.supported_keys import CONVERT
-from knarr.units import duration_s, parse_size
-from knarr.user_files import FileTooLarge, read_file
+from knarr.formats.units import duration_s, parse_size
+from knarr.storage.user_files import FileTooLarge, read_file
 
 DATA_BYTES_MAX = 1 << 20
 """The size limit of a ConfigMap or Secret in Kubernetes."""

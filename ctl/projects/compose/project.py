@@ -23,7 +23,7 @@ from ctl.projects.compose.model import (
     Service,
 )
 from ctl.projects.compose.schema import Data
-from knarr.user_files import BYTES_MAX, read_repeatably
+from knarr.storage.user_files import BYTES_MAX, read_repeatably
 
 FILE_KINDS: tuple[FileKind, ...] = ("secrets", "configs")
 RESOURCES: tuple[ResourceKind, ...] = ("networks", "volumes", *FILE_KINDS)

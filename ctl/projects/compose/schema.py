@@ -18,7 +18,7 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
-from knarr import units
+from knarr.formats import units
 
 Data = dict[str, Any]
 """A mapping whose keys have no type: a file that is still being merged, a manifest, or a body of the Engine API."""

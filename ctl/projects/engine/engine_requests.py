@@ -23,7 +23,7 @@ from ctl.projects.compose.model import (
 from ctl.projects.compose.project import FILE_KINDS, Project, restart_policy_of
 from ctl.projects.compose.schema import Data
 from ctl.projects.compose.supported_keys import REFUSED, UP
-from knarr.units import parse_duration
+from knarr.formats.units import parse_duration
 
 _UNHASHED = ("build", "pull_policy", "scale", "deploy", "depends_on", "profiles", "develop")
 

@@ -25,7 +25,7 @@ from ctl.projects.compose.progress import report_progress, warn
 from ctl.projects.compose.project import Project
 from ctl.projects.watch.extension import Extension
 from ctl.projects.watch.images import Image, Images, draft_name
-from knarr.image_names import repository_of
+from knarr.containers.image_names import repository_of
 
 PARALLEL_MAX = 4
 LOG_LINES = 400

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple, TypeVar
 from ctl.client.context import Context
 from ctl.client.images.client import images_at, pb
 from ctl.lib.errors import CtlError, RpcErrorTranslator, fail
-from knarr.image_names import familiar, split_name
-from knarr.image_replication import is_knarr_runtime, replicate_images
+from knarr.containers.image_names import familiar, split_name
+from knarr.containers.image_replication import is_knarr_runtime, replicate_images
 from knarr.rpc.blocking_client import CallFailed, run_blocking
 
 ID_LENGTH = 12

@@ -14,7 +14,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import output, warn_ignored
 from ctl.lib.printing.table import render
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 FIELDS = ("cluster", "user", "namespace")
 """The fields of a context."""

@@ -11,7 +11,7 @@ from ctl.client.kubeconfig import put
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.access.config import change_config, config_source
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 EXEC_API_VERSION = "client.authentication.k8s.io/v1"
 """The current API version of exec credentials. Its entries must set interactiveMode."""

@@ -12,7 +12,7 @@ from ctl.client.context import Context
 from ctl.lib.console.text_files import read_stdin
 from ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import run_blocking
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 
 
 def send_raw(context: Context, method: str, path: str, files: Sequence[str]) -> None:

@@ -15,7 +15,7 @@ from ctl.client.objects.pods import container_of, resolve_pod
 from ctl.lib.console.streams import exec_with_files
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from knarr import portable
+from knarr.installation import portable
 from protos.k8s import core_v1_pb2 as core
 
 NOT_FOUND = (126, 127)

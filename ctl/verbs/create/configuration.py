@@ -12,7 +12,7 @@ from ctl.lib.console.text_files import limit_total
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.create.common import generator
-from knarr.user_files import read_file
+from knarr.storage.user_files import read_file
 from protos.k8s import core_v1_pb2 as core
 
 ENV_NAME = re.compile(r"[-._a-zA-Z][-._a-zA-Z0-9]*")

@@ -7,7 +7,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.create.common import generator
 from ctl.verbs.create.configuration import ENV_FILE, FILE, HASH, LITERAL, append_hash, entries
-from knarr.image_names import HUB_LOGIN_KEY, encode_auth
+from knarr.containers.image_names import HUB_LOGIN_KEY, encode_auth
 from protos.k8s import core_v1_pb2 as core
 
 DOCKER_CONFIG = ".dockerconfigjson"

@@ -11,7 +11,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import implied_validation
 from ctl.verbs.create.common import create_objects, generator
-from knarr.image_names import base_name
+from knarr.containers.image_names import base_name
 from knarr.rpc import blocking_client
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import batch_v1_pb2 as batch

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
-from knarr.text import decode_text
-from knarr.user_files import read_file, read_stream
+from knarr.formats.text import decode_text
+from knarr.storage.user_files import read_file, read_stream
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

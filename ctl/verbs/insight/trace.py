@@ -79,7 +79,7 @@ def _send(endpoint: str, response: pb.TraceResponse) -> None:
     from urllib.error import URLError
     from urllib.request import Request
 
-    from knarr.http_proxy import open_url
+    from knarr.network.http_proxy import open_url
 
     if not endpoint.startswith(("http://", "https://")):
         raise CtlError(f"${ENDPOINT} is {endpoint!r}, which is not a URL such as http://localhost:4318")

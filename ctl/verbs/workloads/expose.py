@@ -14,7 +14,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.common.local_patch import apply_patch
 from ctl.verbs.workloads.run import override_options
-from knarr.leniencies import WARNING, Leniency
+from knarr.containers.leniencies import WARNING, Leniency
 
 
 @cluster_command()

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 from knarr.linux import nft
 from knarr.linux.firewall import legacy, ruleset
 from knarr.linux.firewall.marks import accept

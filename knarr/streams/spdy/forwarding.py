@@ -7,10 +7,10 @@ import asyncio
 import logging
 from dataclasses import dataclass, field
 
+from knarr.concurrency.tasks import start_task
 from knarr.streams.forwarding import INBOX_CHUNKS, ForwardConnection
 from knarr.streams.spdy.codec import REFUSED_STREAM, Data, Opened, Reset
 from knarr.streams.spdy.link import SpdyLink
-from knarr.tasks import start_task
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ import grpc
 import pytest
 from support.waiting import until
 
-from knarr import stop_plan
+from knarr.containers import stop_plan
 from protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root

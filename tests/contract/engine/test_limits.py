@@ -9,7 +9,7 @@ from typing import Any
 import docker
 import pytest
 
-from knarr.process import OPEN_FILES
+from knarr.processes.process import OPEN_FILES
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from support import preloaded
 
 from ctl.client.context import environment_for
 from ctl.lab import cluster as lab
-from knarr.shadowing import NAMES
+from knarr.installation.shadowing import NAMES
 
 T = TypeVar("T")
 IMAGE = "python:host"

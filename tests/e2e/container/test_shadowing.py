@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from knarr.shadowing import NAMES
+from knarr.installation.shadowing import NAMES
 
 
 def test_a_build_works_in_a_directory_with_shadowing_packages(node: Any, tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from ctl.lib.sudo import with_sudo
 from ctl.local.state.errors import NotRoot
 from ctl.main import ROOT, run
 from ctl.verbs.version import document
-from knarr import shadowing
+from knarr.installation import shadowing
 from protos.knarr.cluster_pb2 import VersionResponse
 
 

@@ -15,7 +15,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.resolution import check
 from ctl.local.state.settings import Settings, write_settings
-from knarr import containerd
+from knarr.containers import containerd
 
 SOCKET = "/run/containerd/containerd.sock"
 ON_CONTAINERD = Settings("a", "192.0.2.1", runtime=f"unix://{SOCKET}")

@@ -16,7 +16,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cluster_hints
 from ctl.lib.parsing.cli import Group
 from ctl.main import HOST_COMMANDS, ROOT, help_of, run
-from knarr.release import release
+from knarr.installation.release import release
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 

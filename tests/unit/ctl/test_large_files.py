@@ -12,7 +12,7 @@ from ctl.lib.errors import CtlError
 from ctl.main import run
 from ctl.verbs.create.configuration import entries
 from ctl.verbs.fastpath.files import manifests_of
-from knarr.user_files import FileTooLarge, read_file
+from knarr.storage.user_files import FileTooLarge, read_file
 
 MANIFEST = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}\n"
 FILES = {

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from knarr.clock import until_tick
+from knarr.concurrency.clock import until_tick
 
 
 @given(st.sampled_from([0.2, 2.0, 3.0, 5.0, 10.0]), st.floats(0, 1e8))

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr.files import replace_file, replacing
+from knarr.storage.files import replace_file, replacing
 
 
 @pytest.mark.parametrize("shared", [False, True])

@@ -11,10 +11,10 @@ import pytest
 from support.reservations import free_port
 from support.waiting import until_async
 
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.rpc.http2 import Channel, Server, connection
 from knarr.rpc.serving import open_channel
 from knarr.rpc.targets import NOT_CONNECTED
-from knarr.tasks import cancel_and_wait
 
 SIZES = [0, 1, 16_379, 16_380, 65_531, 300_000]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from knarr.image_names import base_name, decode_auth, encode_auth, repository_of, split_name
+from knarr.containers.image_names import base_name, decode_auth, encode_auth, repository_of, split_name
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from support.clocks import run_in_virtual_time
 
-from knarr.inotify import ENTRIES, DirectoryWatcher
+from knarr.processes.inotify import ENTRIES, DirectoryWatcher
 
 
 def test_a_missing_directory_is_polled_and_an_existing_one_is_not(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import time
 import pytest
 from support.clocks import stopped_clock
 
-from knarr import offload
+from knarr.concurrency import offload
 from protos.k8s.meta_v1_pb2 import ObjectMeta
 
 

@@ -5,8 +5,8 @@ import logging
 
 import pytest
 
-from knarr.process import PACKAGE_LOGGERS, configure_logging
-from knarr.redaction import redact
+from knarr.formats.redaction import redact
+from knarr.processes.process import PACKAGE_LOGGERS, configure_logging
 
 
 @pytest.fixture(autouse=True)

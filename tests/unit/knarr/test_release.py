@@ -8,7 +8,7 @@ from runpy import run_path
 import pytest
 from packaging.version import Version
 
-from knarr.release import HOME, VERSION, package_version, release
+from knarr.installation.release import HOME, VERSION, package_version, release
 
 COMMIT = "0123456789abcdef0123456789abcdef01234567"
 
@@ -47,8 +47,8 @@ def test_the_package_version_increases_with_each_commit_in_any_form_of_the_sourc
         return subprocess.check_output(command, env={**os.environ, "GIT_COMMITTER_DATE": at}, text=True)
 
     full = tmp_path / "full"
-    (full / "knarr").mkdir(parents=True)
-    for name in (".gitattributes", "knarr/release.py"):
+    (full / "knarr/installation").mkdir(parents=True)
+    for name in (".gitattributes", "knarr/installation/release.py"):
         (full / name).write_bytes((HOME / name).read_bytes())
     assert package_version(full) == VERSION
     git("init", "-q")
@@ -64,6 +64,6 @@ def test_the_package_version_increases_with_each_commit_in_any_form_of_the_sourc
     assert package_version(tmp_path / "shallow") == second
     git("archive", "-o", str(tmp_path / "source.tar"), "HEAD")
     subprocess.run(["tar", "xf", "source.tar", "--one-top-level=archive"], cwd=tmp_path, check=True)
-    assert run_path(str(tmp_path / "archive/knarr/release.py"))["package_version"]() == second
+    assert run_path(str(tmp_path / "archive/knarr/installation/release.py"))["package_version"]() == second
     (tmp_path / "PKG-INFO").write_text(f"Metadata-Version: 2.4\nName: knarr\nVersion: {second}\n")
     assert package_version(tmp_path) == second

@@ -14,7 +14,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from support.waiting import until_async
 
-from knarr.release import release
+from knarr.installation.release import release
 from knarr.rpc.http2 import connection
 from knarr.rpc.serving import AddressInUse, new_server, open_channel, running
 from knarr.rpc.tls import default_context

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr import shadowing
+from knarr.installation import shadowing
 
 CTL = Path(sys.executable).with_name("ctl")
 COMPONENTS = ("raftstore", "control", "cri_runtime", "cri_runtime.registry", "proxy")
@@ -41,7 +41,11 @@ def test_the_remedy_depends_on_where_the_package_is() -> None:
 
 
 def test_a_package_that_was_installed_over_ours_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, file in (("knarr", "knarr/shadowing.py"), ("python-control", "control/__init__.py"), ("other", "x.py")):
+    for name, file in (
+        ("knarr", "knarr/installation/shadowing.py"),
+        ("python-control", "control/__init__.py"),
+        ("other", "x.py"),
+    ):
         (info := tmp_path / f"{name.replace('-', '_')}-1.dist-info").mkdir()
         (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n")
         (info / "RECORD").write_text(f"{file},,\n")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from knarr.single_id import has_id_failure
+from knarr.containers.single_id import has_id_failure
 
 
 @pytest.mark.parametrize(

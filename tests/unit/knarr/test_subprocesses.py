@@ -9,7 +9,7 @@ import pytest
 import uvloop
 from support.waiting import until_async
 
-from knarr.subprocesses import run, start, wait_for_exit
+from knarr.processes.subprocesses import run, start, wait_for_exit
 
 
 async def test_a_programs_output_and_exit_code_are_returned() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.waiting import run_ready_tasks, until_async
 
-from knarr.tasks import expected_errors, in_thread, start_task
+from knarr.concurrency.tasks import expected_errors, in_thread, start_task
 from tests.unit.test_imports import PACKAGES
 
 TOP = Path(__file__).parents[3]
@@ -88,7 +88,7 @@ def test_code_outside_the_block_of_a_group_uses_start_task() -> None:
         f"{path}:{line}"
         for package in PACKAGES
         for path in (TOP / package).rglob("*.py")
-        if "create_task" in (text := path.read_text()) and path != TOP / "knarr/tasks.py"
+        if "create_task" in (text := path.read_text()) and path != TOP / "knarr/concurrency/tasks.py"
         for line in _unguarded_starts(ast.parse(text))
     ]
     assert unguarded == []

@@ -2,7 +2,7 @@
 
 import pytest
 
-from knarr.units import duration_s, parse_duration, parse_size
+from knarr.formats.units import duration_s, parse_duration, parse_size
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from knarr import ranges
+from knarr.network import ranges
 from proxy.executors import Executors, kernel_supports
 from proxy.kernel.table import KernelTable
 from proxy.planning.balancer import Backend, Balancer, Policy

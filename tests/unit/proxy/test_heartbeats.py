@@ -7,7 +7,7 @@ import pytest
 from support.clocks import stopped_clock
 from support.waiting import run_ready_tasks
 
-from knarr.tasks import cancel_and_wait
+from knarr.concurrency.tasks import cancel_and_wait
 from proxy.hosts.heartbeats import HEAD, SILENCE_S, FailureDetector, Heartbeats, View, decode, encode
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"

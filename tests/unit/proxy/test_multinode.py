@@ -5,7 +5,7 @@ import random
 import pytest
 from google.protobuf import text_format
 
-from knarr import ranges
+from knarr.network import ranges
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.executors import kernel_supports

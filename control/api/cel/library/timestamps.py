@@ -10,7 +10,7 @@ from control.api.cel.library.standard import quotient
 from control.api.cel.overloads import define, defines
 from control.api.cel.values import SECOND, Duration, Timestamp
 from control.api.formats import times
-from knarr.units import parse_duration
+from knarr.formats.units import parse_duration
 
 TEXT_MAX = 1000
 """The maximum length of a timestamp or duration. Longer input would be slow to parse."""

@@ -35,8 +35,8 @@ from control.kubelet.storage.csi.requests import (
 from control.kubelet.storage.mounts import is_mounted
 from control.kubelet.storage.records import read_record, write_record
 from control.kubelet.storage.tokenrequests import request_token
+from knarr.concurrency.tasks import in_thread
 from knarr.rpc.serving import open_channel
-from knarr.tasks import in_thread
 from protos.csi import csi_pb2 as csi
 from protos.csi.csi_pb2_grpc import NodeStub
 from protos.k8s import core_v1_pb2 as core

@@ -69,7 +69,7 @@ class Plugins:
 
     async def run(self) -> None:
         """Register and forget drivers until canceled."""
-        from knarr import inotify  # the simulated kubelet imports this module, also outside Linux
+        from knarr.processes import inotify  # the simulated kubelet imports this module, also outside Linux
 
         self._registry_dir.mkdir(parents=True, exist_ok=True)
         with inotify.DirectoryWatcher(inotify.ENTRIES, POLL_S) as watcher:

@@ -28,9 +28,9 @@ from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported
 from cri_runtime.images.errors import ImageError
 from cri_runtime.images.oci.manifest import Platform
 from cri_runtime.linux.binfmt import architectures
+from knarr.concurrency.tasks import gather
 from knarr.rpc.http2 import Aborted, Call
 from knarr.rpc.serving import new_server
-from knarr.tasks import gather
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 

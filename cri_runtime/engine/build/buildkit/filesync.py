@@ -15,8 +15,8 @@ from cri_runtime.build.context.packing import CHUNK_BYTES
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.parser import BYTES_MAX
 from cri_runtime.engine.build.buildkit.session import Session
+from knarr.concurrency.tasks import in_thread
 from knarr.rpc.http2.channel import Stream
-from knarr.tasks import in_thread
 from protos.buildkit import buildkit_pb2 as bk
 
 # The bits of Go's fs.FileMode.

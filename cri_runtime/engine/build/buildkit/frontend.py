@@ -27,9 +27,9 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
 from cri_runtime.images.oci.manifest import ImageConfig, Platform, parse_config
 from cri_runtime.images.oci.reference import Reference, normalize
-from knarr.redaction import redact
+from knarr.concurrency.tasks import gather, in_thread
+from knarr.formats.redaction import redact
 from knarr.rpc.blocking_client import CallFailed
-from knarr.tasks import gather, in_thread
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 

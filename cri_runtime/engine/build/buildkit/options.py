@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from hashlib import sha256
 
 from cri_runtime.engine.errors import BadRequest, Unsupported
-from knarr.image_names import base_name
+from knarr.containers.image_names import base_name
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 

@@ -8,7 +8,7 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager
 
-from knarr.redaction import redact
+from knarr.formats.redaction import redact
 from knarr.rpc.blocking_client import failure_of
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb

@@ -10,7 +10,7 @@ from cri_runtime.engine.build.buildkit import filesync
 from cri_runtime.engine.build.buildkit.options import NO_LLB
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import NotFound, Unsupported
-from knarr.tasks import in_thread
+from knarr.concurrency.tasks import in_thread
 from protos.buildkit import buildkit_pb2 as bk
 
 CAPABILITIES = (

@@ -13,9 +13,9 @@ import grpc
 from google.protobuf.message import Message
 
 from cri_runtime.engine.errors import BadRequest
+from knarr.concurrency.tasks import gather
 from knarr.rpc.http2.channel import PING_INTERVAL_S, PING_TIMEOUT_S, Channel, Stream
 from knarr.rpc.http2.client_connection import ClientConnection
-from knarr.tasks import gather
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 

@@ -15,7 +15,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import Settings, read_settings
-from knarr import shadowing
+from knarr.installation import shadowing
 from knarr.linux import compat
 
 

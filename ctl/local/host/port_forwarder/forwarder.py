@@ -28,14 +28,14 @@ from ctl.local.host.port_forwarder.plan import (
 from ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts
 from ctl.local.host.port_forwarder.sockets import NetworkNamespace
 from ctl.local.state.addresses import interfaces, source_for
-from knarr.clock import until_tick
-from knarr.files import replace_file
+from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import start_task
 from knarr.linux import resolver
 from knarr.linux.addresses import source_address
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS, owner_of
-from knarr.tasks import start_task
+from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)
 

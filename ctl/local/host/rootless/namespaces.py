@@ -56,15 +56,15 @@ from ctl.local.host.rootless import apparmor, cgroup, id_mapping
 from ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.owned_files import check_unused
-from knarr import stop_plan
-from knarr.disk_reserve import make_room
-from knarr.files import make_directory
+from knarr.containers import stop_plan
 from knarr.linux import compat, procfs
 from knarr.linux import constants as linux
 from knarr.linux.host_access import SHIFT
 from knarr.linux.mount import mount, mount_sysfs
 from knarr.linux.paths import Held
-from knarr.stored_records import from_stored
+from knarr.storage.disk_reserve import make_room
+from knarr.storage.files import make_directory
+from knarr.storage.stored_records import from_stored
 
 KEEPER_SCRIPT = Path(__file__).with_name("holder.py")
 POD_PREFIX = "pod:"

@@ -22,7 +22,7 @@ from control.api.kinds import by_name
 from control.api.security import nodecertificates, renewaltokens, revocations
 from control.apiserver.main import Options, advertised_address, apiserver
 from control.client import Client, errors
-from knarr import jwt
+from knarr.formats import jwt
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import rbac_v1_pb2 as rbac
 from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview, TokenReviewStatus

@@ -70,7 +70,7 @@ async def test_a_synthetic_deleted_event_does_not_poison_the_cache() -> None:
 
 @pytest.mark.parametrize("form", [Form(), Form(transform="Table"), Form(encoding=PROTOBUF)])
 async def test_encoding_a_long_list_yields_to_other_tasks(form: Form, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("knarr.offload.LOOP_CPU_S", 1e-5)
+    monkeypatch.setattr("knarr.concurrency.offload.LOOP_CPU_S", 1e-5)
     kind, ticks = by_name("configmaps"), 0
     items = [ConfigMap(metadata={"name": f"c{number}", "uid": str(number)}) for number in range(5 * STEP)]
 

@@ -17,7 +17,7 @@ from control.apiserver.rest import bodies, negotiation, paths, swagger
 from control.apiserver.rest.health import Health
 from control.client import Client
 from control.client.http.login import Login
-from knarr.release import release
+from knarr.installation.release import release
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.meta_v1_pb2 import DeleteOptions

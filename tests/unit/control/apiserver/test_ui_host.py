@@ -17,7 +17,7 @@ from control.apiserver.identity import User
 from control.apiserver.ui.host import MULTIPLEXED, Host
 from control.apiserver.ui.sessions import Sessions
 from control.client import Client
-from knarr.engine_access import key_file, proof_of
+from knarr.containers.engine_access import key_file, proof_of
 
 ID = "a" * 64
 CONTAINER = {

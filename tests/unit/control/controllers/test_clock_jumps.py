@@ -8,7 +8,7 @@ import pytest
 from control.client import Client
 from control.controllers.controller import Environment
 from control.controllers.nodes.lifecycle import NodeController
-from knarr import clock
+from knarr.concurrency import clock
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -15,7 +15,7 @@ from control.apiserver.admission.strategy import prepare_create
 from control.controllers.jobs.failure_policy import FAILURES, backoff_left
 from control.controllers.jobs.job_plan import CONTROLLER, expires_in, finished_condition, is_managed, reconcile
 from control.controllers.jobs.tracking import INDEX, TRACKING, index_of, is_tracked
-from knarr.leniencies import Leniency
+from knarr.containers.leniencies import Leniency
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import Time
 

@@ -13,7 +13,7 @@ from control.kubelet.cri.runtime import RuntimeCallError
 from control.kubelet.logs.paths import link_log, link_name, remove_log, remove_logs
 from control.kubelet.logs.reader import Query, read_log
 from control.kubelet.logs.rotator import Rotator, RunningLog, compress
-from knarr.crilog import stamp_ns
+from knarr.containers.crilog import stamp_ns
 
 
 def lines(first: int, last: int) -> bytes:

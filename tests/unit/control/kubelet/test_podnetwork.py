@@ -9,7 +9,7 @@ import pytest
 from control.kubelet.cri.podnetwork import PodNetwork, configuration
 from control.kubelet.cri.runtime import Runtime
 from control.kubelet.decisions.state import OWNER, POD_UID
-from knarr.containerd import NETWORK
+from knarr.containers.containerd import NETWORK
 from protos.cri import runtime_pb2 as cri
 
 

@@ -28,7 +28,7 @@ from control.kubelet.storage.volumes import (
     refuse_block_volumes,
     write_files,
 )
-from knarr.crilog import Formatter, parse, stamp_ns, tail_offset
+from knarr.containers.crilog import Formatter, parse, stamp_ns, tail_offset
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
@@ -261,7 +261,7 @@ async def test_tail_and_since(tmp_path: Path) -> None:
 @given(st.lists(st.tuples(st.integers(0, 200), st.booleans()), max_size=60), st.integers(0, 70))
 def test_tail_matches_the_last_lines_of_the_full_log(pieces: list[tuple[int, bool]], lines: int) -> None:
     """Compare with the naive implementation: assemble everything, then slice."""
-    from knarr import crilog
+    from knarr.containers import crilog
 
     content = b"".join(line("x" * size, "F" if full else "P") for size, full in pieces)
     old, crilog.BLOCK = crilog.BLOCK, 64

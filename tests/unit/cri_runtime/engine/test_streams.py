@@ -10,7 +10,7 @@ from cri_runtime.engine.streams import stats
 from cri_runtime.engine.streams.client_io import BACKLOG_BYTES, DetachKeys, OutputBuffer, parse_keys
 from cri_runtime.engine.streams.files import clean_path
 from cri_runtime.engine.streams.logs import LogOptions, details_of, read_log
-from knarr.crilog import Entry
+from knarr.containers.crilog import Entry
 
 
 @pytest.mark.parametrize("cut", range(1, 8))

@@ -8,7 +8,7 @@ import pytest
 from cri_runtime.images.client.challenges import Challenge, parse_challenges, scopes
 from cri_runtime.images.client.responses import error_from_response, format_duration, message, retry_after_s
 from cri_runtime.images.errors import RegistryUnavailable
-from knarr.http_proxy import is_exempt, proxy_of
+from knarr.network.http_proxy import is_exempt, proxy_of
 
 
 @pytest.mark.parametrize(

@@ -14,9 +14,9 @@ import pytest
 from support.waiting import run_ready_tasks, until_async
 
 from cri_runtime.network import BridgeNetwork, PodIdentity
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.linux.firewall import kernel
 from knarr.linux.firewall.packets import pod_packets
-from knarr.tasks import cancel_and_wait
 from tests.support.firewalls import FIREWALLS, load, saved
 
 pytestmark = [

@@ -13,7 +13,7 @@ from ctl.container.stats import usage_row
 from ctl.lib.errors import CtlError
 from ctl.lib.printing import go_template, zero_values
 from ctl.lib.printing.docker_format import table
-from knarr.text import reason
+from knarr.formats.text import reason
 
 DOCUMENT = {
     "Name": "/web",

@@ -20,8 +20,8 @@ from ctl.lib.console.stream_client import StreamTLS, forward_connection
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing.durations import parse_since
 from ctl.lib.printing import formatting
-from knarr.crilog import Formatter, parse, stamp_ns, tail_offset
-from knarr.logreader import LogReader, numbered_files
+from knarr.containers.crilog import Formatter, parse, stamp_ns, tail_offset
+from knarr.containers.logreader import LogReader, numbered_files
 from knarr.streams import status
 
 

@@ -14,7 +14,7 @@ from ctl.lib.console.progress import Transfer
 from ctl.lib.errors import CtlError
 from ctl.projects.build.commands import _build_arg, _build_args
 from ctl.projects.build.context import read_dockerfile, read_ignore
-from knarr.image_names import familiar
+from knarr.containers.image_names import familiar
 from knarr.linux.trees import remove_tree
 
 

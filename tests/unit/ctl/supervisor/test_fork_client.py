@@ -47,7 +47,7 @@ def part(module_dir: Path) -> Callable[..., ComponentSpec]:
 
 @pytest.fixture
 def server(module_dir: Path) -> Iterator[ForkServer]:
-    argv = [sys.executable, "-P", "-m", "knarr.forks", "shared", "." * 1000]
+    argv = [sys.executable, "-P", "-m", "knarr.processes.forks", "shared", "." * 1000]
     path = os.pathsep.join((str(module_dir), str(Path(__file__).parents[4])))
     instance = ForkServer(argv, {"PYTHONPATH": path})
     assert instance.read_ready()
@@ -105,7 +105,7 @@ def test_a_failed_load_leaves_no_caller_waiting(server: ForkServer, part: Callab
 
 
 def test_a_server_that_cannot_import_its_modules_exits(module_dir: Path) -> None:
-    server = ForkServer([sys.executable, "-P", "-m", "knarr.forks", "nosuch", "."], {})
+    server = ForkServer([sys.executable, "-P", "-m", "knarr.processes.forks", "nosuch", "."], {})
     assert not server.read_ready()
     server.close()
 

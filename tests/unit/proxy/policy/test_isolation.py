@@ -7,7 +7,7 @@ from hypothesis import given, settings
 
 from control.api.codec import from_json
 from control.api.networking.isolation import isolate
-from knarr import ranges
+from knarr.network import ranges
 
 NAMESPACE_LABELS = {"a": {"team": "x"}, "b": {"team": "y"}}
 NAMED = {"http": [80, 81], "dns": [53]}  # a named port has a different number on each kind of pod

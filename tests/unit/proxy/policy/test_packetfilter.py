@@ -3,8 +3,8 @@
 import pytest
 
 from control.api.networking.isolation import Isolation, Opening
-from knarr import ranges
 from knarr.linux.conntrack import Connection
+from knarr.network import ranges
 from proxy.policy.packetfilter import is_forbidden
 from proxy.policy.ruleset import ANY, Closed
 

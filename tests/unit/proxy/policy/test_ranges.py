@@ -5,7 +5,7 @@ from itertools import pairwise
 import hypothesis.strategies as st
 from hypothesis import given
 
-from knarr import ranges
+from knarr.network import ranges
 
 SMALL = st.integers(0, 40)
 SETS = st.lists(st.tuples(SMALL, SMALL).map(sorted).map(tuple), max_size=6)

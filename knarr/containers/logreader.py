@@ -14,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import BinaryIO, Self, cast
 
-from knarr.crilog import parse, stamp_ns, tail_offset
+from knarr.containers.crilog import parse, stamp_ns, tail_offset
 
 RotatedFiles = Callable[[str, Iterable[str]], list[str]]
 """Takes the name of a log and the names in its directory, and returns those of its rotated files, oldest first."""

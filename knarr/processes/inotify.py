@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Self
 
 from knarr.linux.libc import syscall
-from knarr.subprocesses import wait_readable
+from knarr.processes.subprocesses import wait_readable
 
 WRITES = 0x2
 """IN_MODIFY"""

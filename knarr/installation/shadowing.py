@@ -11,7 +11,7 @@ from importlib.machinery import PathFinder
 from types import ModuleType
 
 NAMES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
-HOME = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))  # noqa: PTH120 - quicker than pathlib to load
+HOME = os.path.realpath(f"{__file__}/../../..")  # pathlib takes long to load
 """The directory that contains all our packages."""
 
 _hidden_ctl: dict[str, ModuleType] = {}

@@ -1,6 +1,6 @@
 """A fork server: starts programs as forks of one process that has imported their modules.
 
-``python -P -m knarr.forks MODULE... PADDING`` imports the modules, and then serves requests on its standard input, a
+``python -P -m knarr.processes.forks MODULE... PADDING`` imports the modules, and then serves requests on its standard input, a
 socket of type SOCK_SEQPACKET. Forked programs share the memory of the modules, and start without loading them.
 A request can import more modules, so the first programs need not wait for the modules of the others.
 

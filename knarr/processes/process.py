@@ -15,9 +15,9 @@ import time
 from collections.abc import Coroutine
 from typing import Any
 
-from knarr import portable
-from knarr.redaction import redact
-from knarr.tasks import expected_errors
+from knarr.concurrency.tasks import expected_errors
+from knarr.formats.redaction import redact
+from knarr.installation import portable
 
 log = logging.getLogger("knarr")
 
@@ -49,7 +49,7 @@ class _Version(argparse.Action):
     """Looks up the version only when the flag is used: the import takes as long as starting several processes."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        from knarr.release import release
+        from knarr.installation.release import release
 
         print("knarr", release())
         parser.exit()

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 
-from knarr import portable
+from knarr.installation import portable
 
 DISK_BUCKETS_S = tuple(0.001 * 2**power for power in range(14))
 """etcd's histogram buckets for disk operations, 1 ms to 8 s."""

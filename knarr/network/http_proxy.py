@@ -93,7 +93,7 @@ def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
     from urllib.error import HTTPError, URLError
     from urllib.request import BaseHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
-    from knarr.redaction import redact
+    from knarr.formats.redaction import redact
     from knarr.rpc.tls import default_context
 
     secrets: list[str] = []

@@ -64,7 +64,7 @@ async def replicate_images(endpoint: str, others: Sequence[str], names: Sequence
 
 async def _load(endpoint: str, archive: IO[bytes]) -> None:
     if not is_knarr_runtime(endpoint):
-        from knarr import containerd
+        from knarr.containers import containerd
 
         containerd.load(endpoint, archive)
         return

@@ -8,7 +8,7 @@ from pathlib import Path
 VERSION = "0.2.0"
 KUBERNETES_MINOR = "1.36"
 """The version of Kubernetes whose API knarr serves."""
-HOME = Path(__file__).resolve().parent.parent
+HOME = Path(__file__).resolve().parents[2]
 """The directory that contains all our packages."""
 DIGITS = 8
 """The number of digits of a commit hash that are shown."""

@@ -1,0 +1,1 @@
+"""Conventions for containers, pods and images on which several components must agree."""

@@ -1,0 +1,1 @@
+"""This installation of knarr: its version, its packages and its operating system."""

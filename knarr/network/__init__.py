@@ -1,0 +1,1 @@
+"""Addresses, HTTP proxies and the names of tunnels."""

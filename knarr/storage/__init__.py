@@ -1,0 +1,1 @@
+"""Reads and writes files: durably, within limits, and across versions."""
