@@ -38,7 +38,7 @@ def parse(value: str | int | float) -> Fraction:
 
 def kubernetes_error(text: str) -> str:
     """Kubernetes' message for text that is not a quantity."""
-    if re.fullmatch(GO_PATTERN, text[:100]):
+    if len(text) <= 100 and re.fullmatch(GO_PATTERN, text):
         return "unable to parse quantity's suffix"
     return f"quantities must match the regular expression '{GO_PATTERN}'"
 
