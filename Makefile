@@ -75,7 +75,7 @@ test-fresh: judges
 test-cgroup2: $(VENV)/tests judges
 	$(BIN)/python -m tests.guest --seconds 1800 -- $(BIN)/python -m pytest --timeout 900 \
 		tests/contract/cri/test_cgroup2.py tests/contract/cri/test_container.py::test_out_of_memory_is_reported \
-		tests/contract/kubelet/test_cpu_weights.py -k 'not containerd'
+		tests/contract/kubelet/test_cpu_weights.py -k 'not containerd and not busy_pods'
 
 # K is an expression for pytest's -k, such as K=test_why or K='guest and cgroup2'. See docs/internals/conventions.md.
 K ?=

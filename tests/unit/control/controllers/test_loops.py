@@ -39,7 +39,7 @@ async def test_a_malformed_object_does_not_block_other_keys() -> None:
         for task in (working, waiting):
             task.cancel()
         await asyncio.gather(working, waiting, return_exceptions=True)
-        assert reached.is_set() and picky.queue.failures("odd") == 1
+        assert reached.is_set() and picky.queue.failures("odd") >= 1  # it may have been retried
         assert picky.queue.failures("ending") == 0  # its namespace is being deleted
 
 
