@@ -16,7 +16,7 @@ page_size = ContextVar("page_size", default=500)
 
 
 async def run_inline(function: Callable[..., Any], *args: Any) -> Any:
-    """Call a function inline. The apiserver passes ``knarr.concurrency.offload.compute`` instead, to keep its event loop free."""
+    """Call a function inline. The apiserver passes ``offload.compute`` instead, to keep its event loop free."""
     return function(*args)
 
 

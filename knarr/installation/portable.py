@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 LINUX = sys.platform == "linux"
 HAS_FORK_SERVER = LINUX
-"""``knarr.processes.forks`` needs SOCK_SEQPACKET and /proc. Besides, macOS's system libraries can crash after a fork."""
+"""The fork server needs SOCK_SEQPACKET and /proc. Besides, macOS's system libraries can crash after a fork."""
 CAN_RESERVE_PORTS = LINUX
 """Whether SO_REUSEADDR lets a server listen on an address to which an idle socket is bound."""
 OPEN_FILES_MAX = sys.maxsize if LINUX else 10240

@@ -1,7 +1,7 @@
 """A fork server: starts programs as forks of one process that has imported their modules.
 
-``python -P -m knarr.processes.forks MODULE... PADDING`` imports the modules, and then serves requests on its standard input, a
-socket of type SOCK_SEQPACKET. Forked programs share the memory of the modules, and start without loading them.
+``python -P -m knarr.processes.forks MODULE... PADDING`` imports the modules, and then serves requests on its standard
+input, a socket of type SOCK_SEQPACKET. Forked programs share the memory of the modules, and start without loading them.
 A request can import more modules, so the first programs need not wait for the modules of the others.
 
 A program runs like a new interpreter with the same command line: in its own session, with its output in its log.

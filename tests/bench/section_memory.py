@@ -12,7 +12,8 @@ from bench.report import Row, Section
 NAME = "memory"
 SETTLE_S = 10.0
 IDLE_S = 10.0
-CONTROL_PLANE = ("raftstore", "apiserver", "scheduler", "controllers", "knarr.processes.forks", "knarr.forks", "supervisor")
+FORK_SERVERS = ("knarr.processes.forks", "knarr.forks")  # the second is its name in 0.2
+CONTROL_PLANE = ("raftstore", "apiserver", "scheduler", "controllers", "supervisor", *FORK_SERVERS)
 
 
 def run(rounds: int, seconds: float) -> Section:

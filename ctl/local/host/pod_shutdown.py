@@ -1,4 +1,4 @@
-"""Stops a node's pods gracefully through CRI, by the stop plans of their containers (``knarr/containers/stop_plan.py``).
+"""Stops a node's pods gracefully through CRI, by the stop plans of their containers (``stop_plan.py``).
 
 It needs neither the kubelet nor the API server. The kubelet must not be running, or it would restart the containers.
 """
