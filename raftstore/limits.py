@@ -26,9 +26,6 @@ QUOTA_BYTES_DEFAULT = 2 << 30
 WAL_SEGMENT_BYTES = 16 << 20
 """Size at which a log segment is preallocated. A new segment begins when it is full."""
 
-WAL_BATCH_BYTES_MAX = 4 << 20
-"""Limit for one synchronous write to the log."""
-
 CHECKPOINT_BYTES = 8 << 20
 """Amount of changes in memory that triggers a checkpoint of the database."""
 

@@ -25,7 +25,6 @@ from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
 LEASES = "kube-node-lease"
-GOOD = ("True", "")
 BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")
 """Suffixes of the condition types that report a problem when they are True."""
 

@@ -36,7 +36,7 @@ WORD = 0xFFFFFFFF
 X32_BIT = 0x40000000
 
 # Opcodes: BPF_LD|W|ABS, BPF_JMP|{JA,JEQ,JGT,JGE,JSET}|K, BPF_ALU|AND|K, BPF_RET|K
-_LD, _JA, _JEQ, _JGT, _JGE, _JSET, _AND, _RET = 0x20, 0x05, 0x15, 0x25, 0x35, 0x45, 0x54, 0x06
+_LD, _JA, _JEQ, _JGT, _JGE, _AND, _RET = 0x20, 0x05, 0x15, 0x25, 0x35, 0x54, 0x06
 # Offsets in struct seccomp_data.
 _NR, _ARCH, _ARGS = 0, 4, 16
 

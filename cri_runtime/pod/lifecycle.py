@@ -11,7 +11,6 @@ from typing import Any
 from cri_runtime.pod.errors import WrongState
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord, Status
 
-START_ERROR_CODE = 128
 LOST_CODE = 255
 LOST_TEXT = "the pod's supervisor died, and the container with it"
 

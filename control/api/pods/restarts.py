@@ -5,8 +5,8 @@ Source: kubernetes.io, Pod Lifecycle.
 
 from protos.k8s import core_v1_pb2 as core
 
-RESTART, RESTART_ALL = "Restart", "RestartAllContainers"
-"""The actions of a restart rule."""
+RESTART_ALL = "RestartAllContainers"
+"""The action of a restart rule that restarts the whole pod."""
 
 
 def rule_action(container: core.Container, exit_code: int) -> str:
