@@ -111,6 +111,7 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     checks = Checklist(reasons=reasons, checked=["replicas"])
     if len(alive) > EXAMINED_MAX:
         checks.skip(count(len(alive) - EXAMINED_MAX, "more pod"), f"only {EXAMINED_MAX} are examined")
+    # Recently restarted pods come first, because a crash-looping pod is ready during its short runs.
     alive.sort(key=lambda pod: (-_last_restart(pod), pod.metadata.creationTimestamp.seconds))
     for sample in alive[:EXAMINED_MAX]:
         result = why_pod(sample, cluster, None)

@@ -92,6 +92,7 @@ def run_in_service(
     running = [pod for pod in pods if workload_name(pod) == name and _is_running(pod)]
     if not running:
         fail(f"the service {name} has no running container: 'ctl dev' starts it, or shows why it cannot")
+    # During a rollout, the older pods still run the previous version.
     newest = max(running, key=lambda pod: pod.metadata.creationTimestamp.seconds)
 
     async def run(client: Client) -> None:

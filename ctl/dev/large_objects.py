@@ -15,6 +15,7 @@ from control.commands.apply import LAST_APPLIED, applied_text, apply_one, create
 from ctl.projects.compose.schema import Data
 
 ANNOTATIONS_BYTES = 250 << 10
+"""Just below the 256 KiB that the API server accepts for all annotations of an object."""
 TEXT_CHARACTERS = 256
 """Longer than any name, because names identify the items of lists."""
 HEAD = ("apiVersion", "kind", "metadata")

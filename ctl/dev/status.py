@@ -59,6 +59,7 @@ def with_builds(
     statuses = []
     for status in sorted([*workloads, *images], key=lambda status: status.name):
         own = [builds[name] for name in (*status.images, status.name) if name in builds]
+        # A running or failed build must not be hidden by another image that was built later.
         build = max(own, key=lambda build: (build.is_running, bool(build.error), build.finished_at), default=Build())
         if build.is_running:
             status = replace(status, state="building", error="")

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from protos.knarr.node_pb2 import DeniedFile, InspectResponse
 
 DEFAULT_SHM_BYTES = 64 << 20
+"""The size of /dev/shm that Docker and CRI runtimes give a container by default."""
 
 
 class Mount(NamedTuple):
@@ -88,4 +89,5 @@ class Subject(ABC):
     def mount_of(self, path: str) -> Mount | None:
         """The mount that contains a path."""
         mounts = [mount for mount in self.mounts() if f"{path}/".startswith(f"{mount.path}/")]
+        # A nested mount hides that part of the mount around it, so the longest path applies.
         return max(mounts, key=lambda mount: len(mount.path), default=None)

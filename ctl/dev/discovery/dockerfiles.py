@@ -88,6 +88,7 @@ def _find_dockerfiles(root: Path) -> list[Path]:
     """Of Dockerfile and Dockerfile.dev in one directory, only the first is returned."""
     paths = [path for path in project_files(root) if _DOCKERFILE.fullmatch(path.name)]
     paths = [path for path in paths if not any(map(_UNRELATED.fullmatch, path.relative_to(root).parts[:1]))]
+    # The last entry for a directory wins, so the preferred variant must come last.
     plain = {path.parent: path for variant in reversed(_VARIANTS) for path in paths if _affix(path) == variant}
     return [path for path in paths if _affix(path) not in _VARIANTS or plain[path.parent] == path]
 

@@ -21,6 +21,7 @@ from protos.k8s.core_v1_pb2 import Pod
 
 PORTS_TRIED = 10
 POD_TIMEOUT_S = 15.0
+"""A connection waits for a running pod, because it may arrive while the pod is being replaced."""
 RETRY_S = 0.2
 
 

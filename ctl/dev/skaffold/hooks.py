@@ -27,6 +27,7 @@ from ctl.projects.watch.files import Change
 CLOCK_REALTIME_COARSE = 5
 """The clock of file times, which lags behind the usual one."""
 RUNS_KEPT = 3
+"""A file's change is attributed to a hook by its time, and may be noticed only after the hook has run again."""
 
 
 @dataclass

@@ -216,6 +216,7 @@ def _endpoints(project: Project, name: str, service: Service, aliases: list[str]
     for key, use in sorted(
         service.get("networks", {}).items(), key=lambda pair: (-pair[1].get("priority", 0), pair[0])
     ):
+        # Compose gives the service's MAC address to the network with the highest priority.
         if not endpoints and "mac_address" in service:
             use = {"mac_address": service["mac_address"], **use}
         if "interface_name" in use:
