@@ -13,6 +13,8 @@ from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import warn_ignored
 
 WIDTH = 76
+ENUM_MAX = 4
+"""How many values kubectl shows in a list of fields."""
 
 Definitions = Mapping[str, Schema]
 """The schemas to which others refer, by name."""
@@ -48,13 +50,17 @@ def explain(
     cli.echo(f"KIND:       {kind.kind}\nVERSION:    {kind.version}\n")
     if steps:
         cli.echo(f"FIELD: {steps[-1]} <{_type(schema, definitions)}>\n")
-    if allowed := schema.get("enum"):
+    if allowed := _enum(schema):
         cli.echo("\n".join(["ENUM:", *(f"    {value}" for value in allowed), ""]))
     inner = _inner(schema, definitions)
     if lines := _wrap_description(schema) + (_wrap_description(inner) if inner is not schema else []):
         cli.echo("\n".join(["DESCRIPTION:", *lines, ""]))
     if lines := list(_schema_lines(inner, recursive, 1, definitions)):
         cli.echo("\n".join(["FIELDS:", *lines]))
+
+
+def _enum(schema: Schema) -> list[str]:
+    return [str(value) or '""' for value in schema.get("enum", ())]
 
 
 def _reference(schema: Schema) -> str:
@@ -102,6 +108,8 @@ def _schema_lines(
     for name, field in sorted(schema.get("properties", {}).items()):
         marker = " -required-" if name in schema.get("required", ()) else ""
         yield f"{'  ' * depth}{name}\t<{_type(field, definitions)}>{marker}"
+        if allowed := _enum(field):
+            yield f"{'  ' * depth}enum: {', '.join(allowed[:ENUM_MAX])}{', ....' if allowed[ENUM_MAX:] else ''}"
         if not recursive:
             yield from _wrap_description(field)
         elif (inner := _inner(field, definitions)) not in ancestors:
