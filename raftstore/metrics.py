@@ -1,4 +1,4 @@
-"""The metrics of the store. ``knarr/processes/metrics.py`` has the classes; their names stay here for programs that use them."""
+"""The metrics of the store. ``knarr/processes/metrics.py`` has the classes; their released names stay here."""
 
 from knarr.processes.metrics import DISK_BUCKETS_S, Histogram, Text
 

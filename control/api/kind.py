@@ -110,6 +110,7 @@ class Kind:
         columns: the columns of ``ctl get``, as ``NAME|READY|+IP=status.podIP``; ``printers/model.py`` has the syntax.
         cells: ``(obj, now_s)`` returns the cells of the columns without a path, by the names of the columns.
         description: ``(obj, *related, events, now_s)`` returns the text of ``ctl describe``; by default all fields.
+        creation: ``(kind, obj, options)`` returns the steps of a create, for what ``on_create`` cannot express.
     """
 
     group: str
@@ -149,6 +150,7 @@ class Kind:
     columns: str = field(default="NAME|AGE", compare=False)
     cells: str = field(default="control.api.printers.common:no_cells", compare=False)
     description: str = field(default="control.api.describers.generic:describe_object", compare=False)
+    creation: str = field(default="control.apiserver.objects.writes:Create", compare=False)
 
     @property
     def native(self) -> str:

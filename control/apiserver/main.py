@@ -40,6 +40,7 @@ from control.apiserver.identity import user_of_der
 from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.nodes.usage import Usage
 from control.apiserver.objects.event_leases import EventLeases
+from control.apiserver.objects.pods import mark_and_remove
 from control.apiserver.objects.registry import Registry
 from control.apiserver.objects.service_allocator import NODE_PORT_RANGE, Allocator
 from control.apiserver.objects.versions import VersionedRegistry
@@ -422,9 +423,9 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         registry = VersionedRegistry(
             storage, feed, allocator, EventLeases(storage), signer, options.admission_plugins, counts_quotas
         )
-        registry.marks_pods_first = options.is_standalone
         registry.pod_ranges.are_exclusive = not options.is_standalone
         if options.is_standalone:
+            registry.removals["Pod"] = mark_and_remove
             registry.admission.disabled_gates = frozenset(FEATURE_GATES) - options.enabled_gates
         registry.store, registry.client_ca = etcd, options.tls.ca if options.tls else None
         registry.auditor, registry.retention_s = options.auditor, max(options.retention.history_s, INTERVAL_S)

@@ -73,8 +73,9 @@ _was_interrupted = False
 async def compute(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
     """Return ``function(*args)``. Raises what the function raises, and TooLong after ``limit``.
 
-    The function may be interrupted at any point and run again in a thread. So it must not modify its arguments, and
-    other state that it reads may change in the meantime.
+    The function may be interrupted at any point and run again in a thread. So it must not modify a message that it
+    is given, a second run must add no effect, and other state that it reads may change in the meantime. The API
+    server's tests check each call for that: see ``tests/support/offload_rule.py``.
     """
     return await _try_in_loop(
         partial(function, *args, **kwargs), _in_thread if _is_limited.get() else asyncio.to_thread

@@ -16,6 +16,7 @@ KINDS = (
         update_validation="control.api.validation.jobs:validate_job_update",
         status_validation="control.api.validation.jobstatus:validate_job_status",
         on_create="control.apiserver.admission.strategy:create_job",
+        creation="control.apiserver.objects.writes:CreateJob",
         warnings="control.api.admission.warnings:named_template_warnings",
         fields="control.api.selectable:JOB",
         columns="NAME|STATUS|COMPLETIONS|DURATION|AGE|+CONTAINERS|+IMAGES|+SELECTOR",

@@ -140,17 +140,17 @@ async def _in_version(obj: ApiObject | None, kind: Kind, line: WebhookClient) ->
     return {**data, "apiVersion": kind.api_version}
 
 
-async def replace_object(
-    request: Request, data: JSON, kind: Kind, line: WebhookClient, unknown: list[Any] | None
-) -> None:
+async def replace_object(request: Request, data: JSON, kind: Kind, line: WebhookClient, *, is_strict: bool) -> None:
     """Replace the object of the request with ``data``, which is in the version of ``kind``. Raises DecodeError.
 
-    Defaults are set again. Unknown fields are added to ``unknown``; without that list they are an error.
+    Defaults are set again. Unknown fields are dropped, unless ``is_strict`` makes them an error.
     """
     request_kind = request.kind
     assert request.obj is not None
     if request.subresource in BODY_SUBRESOURCES:
-        request.obj.CopyFrom(await compute(from_json, data, type(request.obj), unknown=unknown))
+        request.obj.CopyFrom(
+            await compute(lambda: from_json(data, type(request.obj), unknown=None if is_strict else []))
+        )
         return
     if not kind.stored_as and not has_webhook(kind):
         if isinstance(data, dict) and data.get("apiVersion") == kind.api_version:
@@ -158,7 +158,7 @@ async def replace_object(
         kind = request_kind
 
     def read() -> Any:
-        new = from_json(data, kind.message, unknown=unknown, kind=kind)
+        new = from_json(data, kind.message, unknown=None if is_strict else [], kind=kind)
         normalize(kind, new)
         set_defaults(new, kind)
         return load(kind.to_stored)(new) if kind.stored_as else new

@@ -14,27 +14,44 @@ So a mutating webhook sees what the client sent, and cannot set what a client co
 and the validation. Source: apiserver, endpoints/handlers and registry/generic/registry/store.go.
 """
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 from control.api import meta
 from control.api.admission.normalization import normalize
 from control.api.fieldmanager import managedfields
 from control.api.meta import ApiObject
 from control.api.support.check import Finding
-from control.apiserver.admission import admission, plugins, warnings
+from control.apiserver.admission import admission, plugins, policies, warnings
 from control.apiserver.admission.podsecurity import check_security
-from control.apiserver.admission.webhooks import Webhooks
+from control.apiserver.admission.webhooks import MUTATING, VALIDATING, Webhooks
 from control.apiserver.requests.request import Request
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.preconditions import NOTHING, Basis
 from knarr.concurrency.offload import compute, edit
 from protos.k8s.core_v1_pb2 import Pod
 
+DYNAMIC_ADMISSION_KINDS = (MUTATING, VALIDATING, *policies.MUTATING, *policies.VALIDATING)
 Step = Callable[[Any], None]
 """Changes an object in place."""
+
+
+class Steps(NamedTuple):
+    """Steps 1 and 4 of a write."""
+
+    receive: Sequence[Step]
+    prepare: Sequence[Step]
+
+
+class Write(Protocol):
+    """A create or an update; see ``objects/writes.py``."""
+
+    request: Request
+
+    def steps(self) -> Steps: ...
+    def steps_around_webhooks(self) -> Steps: ...
 
 
 class AdmissionChain:
@@ -46,34 +63,47 @@ class AdmissionChain:
         self.disabled_gates: frozenset[str] = frozenset()
         """The feature gates whose fields are dropped. A cluster keeps and reports these fields instead."""
 
-    async def mutate(self, request: Request, receive: Step, prepare: Step, is_dynamic: bool) -> Basis:
-        """Run steps 1 to 4 and the checking hooks on ``request.obj``; step 3 only if ``is_dynamic``.
-
-        Raises ApiError.
-        """
-        obj: Any = request.obj
-        mutating = partial(self._run_hooks, admission.MUTATING_HOOKS, request)
-        checking = partial(self._run_hooks, admission.CHECKING_HOOKS, request)
+    async def mutate(self, write: Write) -> Basis:
+        """Run steps 1 to 4 and the checking hooks on the object of a write. Raises ApiError."""
+        request = write.request
         normalizing = partial(self._normalize, request)
-        is_new_pod = request.verb == "create" and request.kind.native == "Pod"
-        needs_account = is_new_pod and plugins.SERVICE_ACCOUNT in self.enabled
-        basis = NOTHING
-        if not is_dynamic and not needs_account:
-            await _edit(obj, receive, mutating, normalizing, prepare, checking)  # each edit copies the object
-            return basis
+        checking = partial(self._run_hooks, admission.CHECKING_HOOKS, request)
+        if not self._calls_webhooks(request):
+            receive, prepare = write.steps()
+            return await self._mutate_built_in(request, receive, (normalizing, *prepare, checking))
 
-        async def run_built_in(first: Step) -> None:
+        async def readmit() -> None:
             nonlocal basis
-            await _edit(obj, first, mutating)
-            if needs_account:
-                basis |= await self._assign_account(obj)
+            basis |= await self._mutate_built_in(request, (partial(_restore_invalid_entries, received),))
 
-        await run_built_in(receive)
-        if is_dynamic:
-            restore = partial(_restore_invalid_entries, await compute(meta.copy_of, obj))
-            await self.webhooks.mutate(request, lambda: run_built_in(restore))
-        await _edit(obj, normalizing, prepare, checking)
+        receive, prepare = write.steps_around_webhooks()
+        basis = await self._mutate_built_in(request, receive)
+        received = await compute(meta.copy_of, request.obj)
+        await self.webhooks.mutate(request, readmit)
+        await _edit(request.obj, normalizing, *prepare, checking)
         return basis
+
+    async def _mutate_built_in(self, request: Request, before: Sequence[Step], after: Sequence[Step] = ()) -> Basis:
+        """Run step 2 between other steps. Each edit copies the object, so there are as few as possible."""
+        mutating = partial(self._run_hooks, admission.MUTATING_HOOKS, request)
+        if request.verb != "create" or request.kind.native != "Pod" or plugins.SERVICE_ACCOUNT not in self.enabled:
+            await _edit(request.obj, *before, mutating, *after)
+            return NOTHING
+        await _edit(request.obj, *before, mutating)
+        basis = await self._assign_account(request.obj)
+        if after:
+            await _edit(request.obj, *after)
+        return basis
+
+    async def validate(self, request: Request) -> list[Finding]:
+        """Run the rest of step 5, and step 6, on a valid object. Returns what :meth:`check` does. Raises ApiError."""
+        findings = await compute(self.check, request)
+        if self._calls_webhooks(request):
+            await self.webhooks.validate(request)
+        return findings
+
+    def _calls_webhooks(self, request: Request) -> bool:
+        return not request.is_reviewed and has_webhooks_or_policies(self._feed)
 
     def _normalize(self, request: Request, obj: Any) -> None:
         if request.kind.custom:
@@ -113,6 +143,11 @@ class AdmissionChain:
         """Run steps 3 and 6 for a request whose object, if it has one, is not stored. Raises ApiError."""
         await self.webhooks.mutate(request)
         await self.webhooks.validate(request)
+
+
+def has_webhooks_or_policies(feed: Feed) -> bool:
+    """Whether any admission webhook or policy is configured."""
+    return any(len(feed.cache(configuration)) for configuration in DYNAMIC_ADMISSION_KINDS)
 
 
 async def _edit(obj: ApiObject, *steps: Step) -> None:

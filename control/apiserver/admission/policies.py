@@ -162,7 +162,7 @@ async def mutate(
             for mutation in spec.mutations:
                 data = await _run(partial(_apply_mutation, mutation, bound.kind), bound, request, feed, line)
                 if data is not None:
-                    await replace_object(request, data, bound.kind, line, None)
+                    await replace_object(request, data, bound.kind, line, is_strict=True)
                     changed = True
             results[binding] = meta.copy_of(request.obj)
         except (ExpressionError, DecodeError, patch.PatchError, structure.ItemKeyError) as err:

@@ -179,7 +179,7 @@ async def _apply(call: Call, request: Request, response: Mapping[str, Any], line
         if request.obj is None:
             raise ValueError("it attempted to modify the object, which is not supported for this operation")
         data = await compute(patch.apply_operations, call.review["object"], operations)
-        await replace_object(request, data, call.kind, line, [])
+        await replace_object(request, data, call.kind, line, is_strict=False)
     except (binascii.Error, ValueError, DecodeError, patch.PatchError) as err:
         message = f'Internal error occurred: the patch of admission webhook "{call.hook.name}" cannot be applied: {err}'
         raise errors.InternalError(message) from err

@@ -12,7 +12,7 @@ from control.apiserver.auth import default_roles
 from control.apiserver.auth.rbac import CLUSTER_ROLES
 from control.apiserver.objects.allocation import SERVICES
 from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.writer import WriteOptions
+from control.apiserver.objects.writes import WriteOptions
 from control.apiserver.requests import default_flows
 from protos.k8s.core_v1_pb2 import Namespace, Service
 from protos.k8s.flowcontrol_v1_pb2 import FlowSchema, PriorityLevelConfiguration

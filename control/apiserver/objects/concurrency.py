@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any
 from control.api.admission.quotas import MEASURED
 from control.api.kind import Kind, load
 from control.api.meta import ApiObject
-from control.apiserver.admission import admission, policies
+from control.apiserver.admission import admission
+from control.apiserver.admission.chain import DYNAMIC_ADMISSION_KINDS, has_webhooks_or_policies
 from control.apiserver.admission.webhooks import MUTATING, VALIDATING
 from control.apiserver.auth.authorization import reauthorize
 from control.apiserver.objects.reader import FRESH_S
@@ -25,8 +26,6 @@ from protos.k8s.core_v1_pb2 import ResourceQuota
 if TYPE_CHECKING:
     from control.apiserver.objects.allocation import Server
 
-DYNAMIC_ADMISSION_KINDS = (MUTATING, VALIDATING, *policies.MUTATING, *policies.VALIDATING)
-"""Kinds that configure admission webhooks and policies."""
 RULES = frozenset({*DYNAMIC_ADMISSION_KINDS, *admission.ADMISSION_INPUTS} - {admission.NAMESPACES})
 """Kinds whose objects govern other writes. A write is retried if one of them has changed at another server."""
 RULES_TABLE = "rules"
@@ -108,11 +107,6 @@ class Decisions:
 def has_dynamic_admission(kind: Kind, namespace: str, feed: Feed) -> bool:
     """Whether a webhook, a policy or a quota may apply to new objects of a kind."""
     return has_webhooks_or_policies(feed) or bool(admission.quotas_for(kind, namespace, feed))
-
-
-def has_webhooks_or_policies(feed: Feed) -> bool:
-    """Whether any admission webhook or policy is configured."""
-    return any(len(feed.cache(configuration)) for configuration in DYNAMIC_ADMISSION_KINDS)
 
 
 def has_webhooks(feed: Feed) -> bool:

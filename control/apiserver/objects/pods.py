@@ -18,10 +18,10 @@ from control.apiserver.objects import ownership
 from control.apiserver.objects.concurrency import has_dynamic_admission
 from control.apiserver.objects.reader import select
 from control.apiserver.objects.registry import NOW, DeleteOptions, Registry
-from control.apiserver.objects.writer import WriteOptions
+from control.apiserver.objects.writes import WriteOptions
 from control.apiserver.requests.request import Request
 from control.apiserver.store.preconditions import NOTHING, Basis, Companion
-from control.apiserver.store.storage import key_of
+from control.apiserver.store.storage import Changed, Storage, Stored, key_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
 from protos.k8s.meta_v1_pb2 import ObjectMeta
@@ -29,6 +29,18 @@ from protos.k8s.meta_v1_pb2 import ObjectMeta
 PODS, BUDGETS, EVENTS = by_name("pods"), by_name("poddisruptionbudgets"), by_name("events")
 
 NOT_RUNNING_PHASES = ("Pending", "Succeeded", "Failed")
+
+
+async def mark_and_remove(storage: Storage, old: Stored, marked: core.Pod, basis: Basis) -> int:
+    """Let watchers see a deletionTimestamp even on a pod that is removed at once, as with kube-apiserver.
+
+    Test suites, whose pods have no nodes, rely on that. A cluster saves the write.
+    """
+    revision = await storage.replace(PODS, old.key, marked, old.revision, basis=basis)
+    try:
+        return await storage.delete(PODS, old.key, revision)
+    except Changed:  # any write of an object in this state removes it
+        return revision
 
 
 async def bind(

@@ -18,7 +18,8 @@ from control.apiserver.auth.authorization import authorize
 from control.apiserver.identity import LOCAL, User
 from control.apiserver.objects import apply, ownership, patching, scale
 from control.apiserver.objects.reader import Listing, Selection, require_scale
-from control.apiserver.objects.writer import NOW, WRITE_TRIES, DeleteOptions, WriteOptions, Writer, resolve_namespace
+from control.apiserver.objects.writer import NOW, WRITE_TRIES, DeleteOptions, Writer
+from control.apiserver.objects.writes import WriteOptions, resolve_namespace
 from control.apiserver.requests import audit
 from control.apiserver.requests.request import Attributes, Request
 from knarr.concurrency.offload import compute

@@ -19,7 +19,8 @@ from control.api.serialization.decode import DecodeError
 from control.apiserver.identity import LOCAL, User
 from control.apiserver.objects.reader import Event, Listing, Selection, event_type, select
 from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.writer import NOW, DeleteOptions, WriteOptions
+from control.apiserver.objects.writer import NOW, DeleteOptions
+from control.apiserver.objects.writes import WriteOptions
 from control.apiserver.store.conversion import ConvertingStorage, has_webhook
 from control.apiserver.store.storage import key_of
 

@@ -1,49 +1,51 @@
 """Create, update and delete single objects, independent of gRPC and HTTP.
 
-A write passes admission (``admission/chain.py`` has the order) and validation, and ends in one transaction that only
-succeeds if the stored object is still the one it was computed from. After a lost race the write is computed again;
-if the caller named a resourceVersion, it fails with Conflict instead. Every step whose time grows with the object
-goes through ``knarr.concurrency.offload``.
+A write passes admission and validation: ``admission/chain.py`` has the order, and ``writes.py`` the steps. It ends in
+one transaction that only succeeds if the stored object is still the one it was computed from. After a lost race the
+write is computed again; if the caller named a resourceVersion, it fails with Conflict instead. Every step whose time
+grows with the object goes through ``knarr.concurrency.offload``.
 """
 
 import asyncio
-import random
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from control.api import defaults, errors, meta
-from control.api.custom.normalization import normalize
+from control.api import errors, meta
 from control.api.fieldmanager import managedfields
-from control.api.fieldmanager.managedfields import UPDATE, Manager
 from control.api.formats import times
 from control.api.kind import ANSWERED, Kind, load
 from control.api.kinds import UnknownKind
 from control.api.meta import ApiObject, ObjectT
 from control.api.serialization.scalars import JSON
 from control.api.support.check import Finding
-from control.api.validation import validate_new, validate_part
-from control.apiserver.admission import access_reviews, admission, plugins, strategy, warnings
-from control.apiserver.admission.chain import AdmissionChain
+from control.apiserver.admission import access_reviews, admission, plugins
+from control.apiserver.admission.chain import AdmissionChain, has_webhooks_or_policies
 from control.apiserver.admission.warnings import check_and_warn
 from control.apiserver.auth.issuer import Issuer
 from control.apiserver.identity import LOCAL, User
 from control.apiserver.objects import deletion, ownership
 from control.apiserver.objects.allocation import complete_pod
-from control.apiserver.objects.concurrency import Decisions, has_webhooks, has_webhooks_or_policies
+from control.apiserver.objects.concurrency import Decisions, has_webhooks
 from control.apiserver.objects.event_leases import EventLeases
 from control.apiserver.objects.pod_cidrs import NODES, PodRanges
 from control.apiserver.objects.reader import FRESH_S, Reader, check_stored, check_subresource
 from control.apiserver.objects.service_allocator import Allocator
-from control.apiserver.objects.type_errors import check_written
+from control.apiserver.objects.writes import (
+    Create,
+    Update,
+    UpdatePart,
+    WriteOptions,
+    check_preconditions,
+    resolve_namespace,
+)
 from control.apiserver.requests import audit
 from control.apiserver.requests.request import Request
 from control.apiserver.requests.write_pacing import WritePacer
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.journal import set_author
-from control.apiserver.store.preconditions import NOTHING, Basis, Outdated
+from control.apiserver.store.preconditions import Basis, Outdated
 from control.apiserver.store.storage import Changed, KeyExists, ObjectTooLarge, Storage, Stored, key_of
 from knarr.concurrency.offload import compute
 
@@ -52,31 +54,6 @@ UNSUPPORTED_QUEUE_MAX = 1000
 BUSY = "too many conflicts with writes through other servers: try again"
 PARTS = ("", "status", "finalize", "ephemeralcontainers", "resize", "binding", "approval")
 """The object itself, and the subresources that are a part of it. A write through one changes only that part."""
-
-
-@dataclass(frozen=True)
-class WriteOptions:
-    """How to change an object: through which subresource ("" is the object itself), and for whom.
-
-    Attributes:
-        owned: whether managedFields are final: the change has set them itself, or is not recorded there.
-        version: the API version of the request, if objects are stored in another.
-        extra_operations: ``(new)`` returns additional operations for the transaction.
-        is_checked: whether the object is known to have a JSON form, because it was decoded from one.
-        needs_version: whether an object without a resourceVersion is refused.
-        review: ``(old, new)`` runs policies and webhooks on what the client sent in place of the object, such as a
-            Scale, and applies their changes to ``new``. They are then not run on the object.
-    """
-
-    subresource: str = ""
-    user: User = LOCAL
-    dry_run: bool = False
-    owned: bool = False
-    version: str = ""
-    extra_operations: Callable[[Any], Basis] | None = None
-    is_checked: bool = False
-    needs_version: bool = False
-    review: Callable[[Any, Any], Awaitable[None]] | None = None
 
 
 @dataclass(frozen=True)
@@ -102,14 +79,12 @@ class DeleteOptions:
 
 
 NOW = DeleteOptions()
+Removal = Callable[[Storage, Stored, Any, Basis], Awaitable[int]]
+"""Removes a stored object, given its last state. Returns the revision."""
 
 
 class Writer(Reader):
     """The verbs for single objects, over one store and its watch caches."""
-
-    marks_pods_first = False
-    """Whether watchers see a deletionTimestamp even on a pod that is removed at once, as with kube-apiserver. Test
-    suites, whose pods have no nodes, rely on that; a cluster saves the write. ``main.py`` sets it."""
 
     def __init__(
         self,
@@ -138,6 +113,8 @@ class Writer(Reader):
         self.unsupported: asyncio.Queue[tuple[Any, list[Finding]]] = asyncio.Queue(UNSUPPORTED_QUEUE_MAX)
         """Stored objects with their new unsupported settings. ``background/unsupported_events.py`` records events for
         them."""
+        self.removals: dict[str, Removal] = {}
+        """The built-in kinds whose objects are not removed by a plain deletion of their key."""
         self._decisions = Decisions(self, storage, feed, plugins.RESOURCE_QUOTA in enabled, counts_quotas)
 
     def _kind_of(self, obj: ApiObject) -> Kind:
@@ -159,13 +136,7 @@ class Writer(Reader):
         audit.record_objects(obj)
         set_author(user)
         if kind.source == ANSWERED:
-            new = meta.copy_of(obj)
-            resolve_namespace(kind, new, namespace)
-            check_and_warn(kind, new)
-            if kind.completion:
-                await load(kind.completion)(self, new)
-                return new
-            return access_reviews.evaluate_review(new, user, self.feed)
+            return await self._evaluate(kind, meta.copy_of(obj), namespace, user)
         check_stored(kind)
         generated = not obj.metadata.name and bool(obj.metadata.generateName)
         taken = 0
@@ -183,50 +154,28 @@ class Writer(Reader):
                     raise _already_exists(kind, new.metadata.name, existing) from err
         raise errors.TooManyRequests(BUSY, errors.Details(retry_after_seconds=1))
 
+    async def _evaluate(self, kind: Kind, review: ObjectT, namespace: str, user: User) -> ObjectT:
+        resolve_namespace(kind, review, namespace)
+        check_and_warn(kind, review)
+        if kind.completion:
+            await load(kind.completion)(self, review)
+            return review
+        return access_reviews.evaluate_review(review, user, self.feed)
+
     async def _create(self, kind: Kind, obj: ObjectT, options: WriteOptions) -> ObjectT:
-        user, namespace, now = options.user, obj.metadata.namespace, times.now()
-        basis = self._decisions.admission_basis(kind) | self._decisions.namespace_basis(kind, namespace)
-        request = Request(
-            "create", kind, namespace, obj.metadata.name, user, obj, None, "", options.dry_run, options.version
-        )
-        is_dynamic = has_webhooks_or_policies(self.feed)
-        inherits_labels = kind.native == "Job" and not obj.metadata.labels
-
-        def receive(new: ApiObject) -> None:
-            strategy.clear_system_fields(new.metadata)
-            if not options.owned:
-                ownership.record_create(kind, new, user.manager, now.seconds, options.version)
-            defaults.set_defaults(new, kind)
-            if is_dynamic:
-                normalize(kind, new)
-
-        def prepare(new: Any) -> None:
-            resolve_namespace(kind, new, namespace)
-            if not new.metadata.name and new.metadata.generateName:
-                new.metadata.name = strategy.generated_name(new.metadata.generateName, random.choice)
-            if inherits_labels and new.metadata.labels == new.spec.template.metadata.labels:
-                new.metadata.ClearField("labels")  # so that the default includes the generated labels
-            strategy.prepare_create(kind, new, now)
-            defaults.set_defaults(new, kind)
-
-        basis |= await self.admission.mutate(request, receive, prepare, is_dynamic)
-        request = replace(request, name=request.name or obj.metadata.name)
+        create: Create = load(kind.creation)(kind, obj, options)
+        basis = self._decisions.admission_basis(kind) | self._decisions.namespace_basis(kind, obj.metadata.namespace)
+        basis |= await self.admission.mutate(create)
+        request = replace(create.request, name=create.request.name or obj.metadata.name)  # it may be a generated one
         if kind.completion:
             basis |= await load(kind.completion)(self, obj)
         async with self._decisions.allocate_shared(kind, obj, None) as allocation:
-            _raise_if_invalid(kind, obj.metadata.name, await compute(validate_new, obj, kind))
-            findings = await compute(self._check, request, options.is_checked and not is_dynamic)
-            await self.admission.webhooks.validate(request)
+            await compute(create.validate, obj)
+            findings = await self.admission.validate(request)
             async with self._decisions.within_quotas(kind, obj, None) as quota_basis:
                 stored = await self._write_new(kind, obj, options, basis | allocation | quota_basis)
         self._report_unsupported(request, findings)
         return stored
-
-    def _check(self, request: Request, is_checked: bool) -> list[Finding]:
-        """See ``AdmissionChain.check``. Also checks the object's JSON form, unless ``is_checked``."""
-        if not is_checked:
-            check_written(request.obj, request.subresource)
-        return self.admission.check(request)
 
     def _report_unsupported(self, request: Request, findings: list[Finding]) -> None:
         if findings and not request.dry_run and not self.unsupported.full():
@@ -273,7 +222,7 @@ class Writer(Reader):
             new = await compute(change, old.obj)
             if not kind.namespaced:
                 new.metadata.namespace = ""
-            _check_preconditions(kind, old.obj, new.metadata.uid, "")
+            check_preconditions(kind, old.obj, new.metadata.uid, "")
             return await self._replace(kind, old, new, options), False
 
         return (await self._write(kind, namespace, name, write_update))[0]
@@ -316,55 +265,19 @@ class Writer(Reader):
         raise errors.conflict(kind, name, errors.MODIFIED)
 
     async def _replace(self, kind: Kind, old: Stored, new: ApiObject, options: WriteOptions) -> ApiObject:
-        subresource, user, dry_run = options.subresource, options.user, options.dry_run
-        identity, now = (old.obj.metadata.namespace, old.obj.metadata.name), times.now()
-        request = Request("update", kind, *identity, user, new, old.obj, subresource, dry_run, options.version)
-        manager = Manager(user.manager, UPDATE, options.version or kind.api_version, subresource)
-        admitted = self._decisions.admission_basis(kind, subresource)
-        is_dynamic = has_webhooks_or_policies(self.feed)
-        if is_dynamic and options.review is not None:
+        update = (UpdatePart if options.subresource else Update)(kind, old.obj, new, options)
+        basis = self._decisions.admission_basis(kind, options.subresource)
+        if options.review and has_webhooks_or_policies(self.feed):
             await options.review(old.obj, new)
-            is_dynamic = False
-        records_last = bool(subresource) and not options.owned and not is_dynamic  # that saves preparing a copy
-
-        def receive(new: ApiObject) -> None:
-            if not options.owned and not records_last:  # what admission and the strategy set has no owner
-                permitted = meta.copy_of(new) if subresource else new
-                if subresource:
-                    strategy.prepare(kind, permitted, old.obj, subresource, now)
-                ownership.record_update(kind, old.obj, permitted, manager, now.seconds)
-                if subresource:
-                    managedfields.copy(permitted, new)
-            if is_dynamic:
-                defaults.set_defaults(new, kind)
-                normalize(kind, new)
-
-        def prepare(new: ApiObject) -> None:
-            if options.needs_version and not new.metadata.resourceVersion:
-                message = "Invalid value: 0: must be specified for an update"
-                cause = errors.Cause("FieldValueInvalid", message, "metadata.resourceVersion")
-                raise errors.invalid(replace(kind, kind=kind.plural), request.name, [cause])
-            _check_preconditions(kind, old.obj, "", new.metadata.resourceVersion)
-            new.metadata.resourceVersion = old.obj.metadata.resourceVersion
-            recorded = meta.copy_of(new) if subresource and not records_last else None
-            strategy.prepare(kind, new, old.obj, subresource, now)
-            if recorded is not None:
-                managedfields.copy(recorded, new)
-            if records_last:
-                ownership.record_update(kind, old.obj, new, manager, now.seconds)
-
-        await self.admission.mutate(request, receive, prepare, is_dynamic)
-        admitted |= options.extra_operations(new) if options.extra_operations is not None else NOTHING
+        await self.admission.mutate(update)
+        if options.extra_operations:
+            basis |= options.extra_operations(new)
         async with self._decisions.allocate_shared(kind, new, old.obj) as allocation:
-            _raise_if_invalid(
-                kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource, warnings.add)
-            )
-            findings = await compute(self._check, request, subresource == "binding")
-            if is_dynamic:
-                await self.admission.webhooks.validate(request)
+            await compute(update.validate, new)
+            findings = await self.admission.validate(update.request)
             async with self._decisions.within_quotas(kind, new, old.obj) as quota_basis:
-                stored = await self._store_changed(kind, old, new, options, admitted | allocation | quota_basis)
-        self._report_unsupported(request, findings)
+                stored = await self._store_changed(kind, old, new, options, basis | allocation | quota_basis)
+        self._report_unsupported(update.request, findings)
         return stored
 
     async def _store_changed(
@@ -398,7 +311,7 @@ class Writer(Reader):
 
         async def write_deletion(old: Stored) -> tuple[Any, bool]:
             deletion.check_uid(kind, old.obj, options.uid or options.as_sent.get("preconditions", {}).get("uid"))
-            _check_preconditions(kind, old.obj, "", options.resource_version)
+            check_preconditions(kind, old.obj, "", options.resource_version)
             admitted = self._decisions.admission_basis(kind)
             request = Request(
                 "delete", kind, namespace, name, user, None, old.obj, "", options.dry_run, options.version
@@ -423,11 +336,8 @@ class Writer(Reader):
         result = plan.marked if plan.marked is not None else meta.copy_of(old.obj)
         if options.dry_run:
             return result, plan.removed
-        if plan.removed and self.marks_pods_first and kind.native == "Pod" and result != old.obj:
-            revision = await self._storage.replace(kind, old.key, result, old.revision, basis=basis)
-            with suppress(Changed):  # any write of an object in this state removes it
-                revision = await self._storage.delete(kind, old.key, revision)
-            result.metadata.resourceVersion = str(revision)
+        if plan.removed and (remove := self.removals.get(kind.native)) and result != old.obj:
+            result.metadata.resourceVersion = str(await remove(self._storage, old, result, basis))
         elif plan.removed:
             basis |= await self._decisions.deletion_basis(kind, old)
             revision = await self._storage.delete(kind, old.key, old.revision, basis)
@@ -464,32 +374,3 @@ def _already_exists(kind: Kind, name: str, existing: Stored | None) -> errors.Al
     if existing is None or not meta.is_deleting(existing.obj):
         return error
     return errors.AlreadyExists(f"object is being deleted: {error.message}", error.details)
-
-
-def _check_preconditions(kind: Kind, obj: ApiObject, uid: str, version: str) -> None:
-    name = obj.metadata.name
-    if uid and uid != obj.metadata.uid:
-        raise errors.conflict(
-            kind, name, f"Precondition failed: UID in precondition: {uid}, UID in object meta: {obj.metadata.uid}"
-        )
-    if version and version != obj.metadata.resourceVersion:
-        raise errors.conflict(kind, name, errors.MODIFIED)
-
-
-def resolve_namespace(kind: Kind, obj: ApiObject, namespace: str) -> None:
-    """Set the namespace of an object to that of the request. Raises BadRequest if it names another one.
-
-    Like Kubernetes, an object of a cluster-scoped kind loses its namespace: many published manifests have one there.
-    """
-    own = obj.metadata.namespace
-    if not kind.namespaced:
-        obj.metadata.namespace = ""
-        return
-    if namespace and own and own != namespace:
-        raise errors.BadRequest("the namespace of the provided object does not match the namespace sent on the request")
-    obj.metadata.namespace = own or namespace or "default"
-
-
-def _raise_if_invalid(kind: Kind, name: str, causes: "list[errors.Cause]") -> None:
-    if causes:
-        raise errors.invalid(kind, name, causes)

@@ -34,6 +34,8 @@ class Request:
     version: str = ""
     body: dict[str, JSON] | None = None
     options: dict[str, JSON] | None = None
+    is_reviewed: bool = False
+    """Whether policies and webhooks see another request in its place, such as that for its Scale."""
 
     @property
     def operation(self) -> str:

@@ -100,7 +100,8 @@ class ConvertingStorage(Storage):
             return obj
         storage_version = f"{kind.group}/{kind.custom.storage}"
         results = await _call_webhook(self._webhook_client, kind, [await compute(document, kind, obj)], storage_version)
-        stored: ApiObject = await compute(from_json, results[0], kind.custom.versions[storage_version], unknown=[])
+        message = kind.custom.versions[storage_version]
+        stored: ApiObject = await compute(lambda: from_json(results[0], message, unknown=[]))
         return stored
 
 

@@ -5,6 +5,7 @@ import threading
 import time
 
 import pytest
+from support import offload_rule
 from support.clocks import stopped_clock
 
 from knarr.concurrency import offload
@@ -90,3 +91,13 @@ async def test_a_function_that_swallows_the_interruption_runs_again(work, raises
 
     assert await offload.compute(verify) is True
     assert await offload.compute(threading.current_thread) is threading.main_thread()
+
+
+async def test_the_tests_notice_a_function_that_cannot_run_again() -> None:
+    metadata, found = ObjectMeta(), []
+    with offload_rule.enforced() as violations:
+        await offload.edit(metadata, lambda copy: copy.finalizers.append("a"))
+        assert violations == [] and metadata.finalizers == ["a"]
+        await offload.compute(setattr, metadata, "name", "b")
+        await offload.compute(lambda: found.append(1))
+    assert [text.partition(" ")[2] for text in violations] == ["changes its ObjectMeta", "changes its list"]

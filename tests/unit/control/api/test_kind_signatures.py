@@ -18,6 +18,7 @@ ARGUMENTS = {
     "create_validation": "obj errors",
     "update_validation": "obj obj errors",
     "status_validation": "obj obj errors",
+    "creation": "kind obj options",
     "on_create": "obj",
     "on_update": "obj obj",
     "on_status": "obj obj now",
