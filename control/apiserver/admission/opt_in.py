@@ -83,8 +83,8 @@ def _pull_policies(request: Request) -> list[tuple[str, object, str]]:
         for index, container in enumerate(getattr(spec, field)):
             policies.append((f"spec.{field}[{index}]", container, "imagePullPolicy"))
     for index, volume in enumerate(spec.volumes):
-        if volume.HasField("image"):
-            policies.append((f"spec.volumes[{index}].image", volume.image, "pullPolicy"))
+        if volume.volumeSource.HasField("image"):
+            policies.append((f"spec.volumes[{index}].image", volume.volumeSource.image, "pullPolicy"))
     return policies
 
 

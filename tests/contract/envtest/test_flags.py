@@ -88,7 +88,7 @@ def check_pods_and_services(api: ControlPlane) -> None:
     assert "conflicts with its namespace" in pod(nodeSelector={"zone": "b"})["message"]
     terms = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}
     assert "has TopologyKey zone but only" in pod(affinity={"podAntiAffinity": terms})["message"]
-    spec = pod()["spec"]
+    spec = pod(volumes=[{"name": "a", "emptyDir": {}}])["spec"]
     assert (spec["nodeSelector"], spec["containers"][0]["imagePullPolicy"]) == ({"zone": "a"}, "Always")
     assert spec["tolerations"][2:] == [{"key": "a.test/gpu", "operator": "Exists", "effect": "NoSchedule"}]
     service = {"type": "NodePort", "ports": [{"port": 80}]}
