@@ -108,6 +108,7 @@ class Leniency(Enum):
 UNREPORTED = (
     "Pods of a new namespace do not wait for its default ServiceAccount, nor the first objects of a CRD for 2 s.",
     "Attributes of devices may be lists, for which Kubernetes needs the feature gate `DRAListTypeAttributes`.",
+    "A cluster accepts a resize that the node can never satisfy, and sets the condition `PodResizePending`.",
     "The size of a local volume is not enforced.",
     "A node of `ctl up` evicts pods for disk space only below 1 GiB, and counts all page cache as available memory.",
     "After `RestartAllContainers`, `lastState` has each container's real exit code.",

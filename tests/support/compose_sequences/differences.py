@@ -86,7 +86,7 @@ def _restarts_joined_container(outcome: Outcome) -> bool:
 
 
 def _finds_network_by_name(outcome: Outcome) -> bool:
-    return bool(re.search(r"network [0-9a-f]{64} not found", outcome.expected_result.stderr))
+    return bool(re.search(r"(network|endpoint) [0-9a-f]{64} not found", outcome.expected_result.stderr))
 
 
 def _releases_changed_resource(outcome: Outcome) -> bool:
