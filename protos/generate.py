@@ -1,6 +1,6 @@
 """Generate code and tables from the .proto files, at build time or manually: ``python protos/generate.py``.
 
-The output is a Python module next to each file, the tables of plain messages, fields.tsv and descriptions.tsv.
+The output is modules and type stubs next to each file, the tables of plain messages, fields.tsv and descriptions.tsv.
 None of it is ever committed. setuptools calls :class:`BuildPy` (see ``[tool.setuptools.cmdclass]`` in pyproject.toml)
 for wheels and for editable installs.
 """
@@ -24,10 +24,11 @@ def generate(root: Path = ROOT) -> None:
         descriptors = Path(scratch, "descriptors")
         _run_protoc(root, descriptors)
         sys.path.insert(0, str(ROOT))  # setuptools loads this file alone, before the package is installed.
-        from protos import jsonform, plain
+        from protos import jsonform, plain, type_stubs
 
         jsonform.write(descriptors, root / "protos" / "fields.tsv")
         plain.write(descriptors, root)
+        type_stubs.write(descriptors, root)
 
 
 def _run_protoc(root: Path, descriptors: Path) -> None:

@@ -11,10 +11,10 @@ sent. Errors from the store are raised as the classes of ``raftstore.errors``.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 import grpc
 from google.protobuf.message import Message
@@ -88,44 +88,17 @@ quick pings, so an idle channel stops after two. The next call restarts them, an
 _Call = Callable[..., Awaitable[M]]
 
 
-class _KV(Protocol):
-    Range: _Call[pb.RangeResponse]
-    Put: _Call[pb.PutResponse]
-    DeleteRange: _Call[pb.DeleteRangeResponse]
-    Txn: _Call[pb.TxnResponse]
-    Compact: _Call[pb.CompactionResponse]
-
-
-class _Lease(Protocol):
-    LeaseGrant: _Call[pb.LeaseGrantResponse]
-    LeaseRevoke: _Call[pb.LeaseRevokeResponse]
-    LeaseKeepAlive: Callable[..., grpc.aio.StreamStreamCall]
-    LeaseTimeToLive: _Call[pb.LeaseTimeToLiveResponse]
-    LeaseLeases: _Call[pb.LeaseLeasesResponse]
-
-
-class _Maintenance(Protocol):
-    Status: _Call[pb.StatusResponse]
-    HashKV: _Call[pb.HashKVResponse]
-    Alarm: _Call[pb.AlarmResponse]
-    Snapshot: Callable[..., AsyncIterator[pb.SnapshotResponse]]
-
-
-class _Cluster(Protocol):
-    MemberList: _Call[pb.MemberListResponse]
-
-
 class _Endpoint:
     """One member: its channel and stubs."""
 
     def __init__(self, address: str, tls: TLS | None, is_alone: bool) -> None:
         self.address = address
         self.channel: Any = Channel(address, tls) if is_alone else open_channel(address, tls, _MEMBER_CHANNEL_OPTIONS)
-        self.kv: _KV = rpc.KVStub(self.channel)
+        self.kv = rpc.KVStub(self.channel)
         self.watch = rpc.WatchStub(self.channel)
-        self.lease: _Lease = rpc.LeaseStub(self.channel)
-        self.maintenance: _Maintenance = rpc.MaintenanceStub(self.channel)
-        self.cluster: _Cluster = rpc.ClusterStub(self.channel)
+        self.lease = rpc.LeaseStub(self.channel)
+        self.maintenance = rpc.MaintenanceStub(self.channel)
+        self.cluster = rpc.ClusterStub(self.channel)
 
 
 class Client:

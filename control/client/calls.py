@@ -1,11 +1,14 @@
 """The base class through which the client's methods call the server."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
 from control.client.grpc_errors import ApiErrors
+
+if TYPE_CHECKING:
+    from protos.knarr.cluster_pb2_grpc import ClusterStub
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -22,12 +25,15 @@ class Calls:
     """The code that all methods of a client share. ``client.py`` documents the settings."""
 
     server: str
-    _stub: Any
     _timeout_s: float | None
     _field_manager: str
     _metadata: tuple[tuple[str, str], ...]
     _warn: Callable[[str], None] | None
     _check: Callable[[], None] | None
+
+    @property
+    def _stub(self) -> "ClusterStub":
+        raise NotImplementedError
 
     async def _call(self, method: Callable[..., Awaitable[T]], request: Message) -> T:
         if self._check is not None:

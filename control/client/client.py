@@ -27,6 +27,7 @@ from protos.knarr import cluster_pb2 as pb
 
 if TYPE_CHECKING:
     from control.client.http.login import Login
+    from protos.knarr.cluster_pb2_grpc import ClusterStub
 
 
 class Client(Objects, Subresources, Insight):
@@ -91,8 +92,9 @@ class Client(Objects, Subresources, Insight):
             self._connection = Connection(servers, tls, more_servers)
 
     @property
-    def _stub(self) -> Any:
-        return self._service or self._connection.stub
+    def _stub(self) -> "ClusterStub":
+        stub: ClusterStub = self._service or self._connection.stub
+        return stub
 
     @classmethod
     def from_config(cls, path: Path, context: str | None = None) -> Self:

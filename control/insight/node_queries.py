@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from google.protobuf.message import Message
 
@@ -11,6 +11,9 @@ from control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
 from control.insight.cluster_view import ABSENT, ClusterView, NodeQuery
 from protos.k8s.core_v1_pb2 import Node, Service
 from protos.knarr import node_pb2, stream_pb2
+
+if TYPE_CHECKING:
+    from protos.calls_pb2 import NodeCall
 
 QUERY_TIMEOUT_S = 3.0
 """Timeout for one round of queries, in seconds."""
@@ -25,8 +28,9 @@ HOSTS_MAX = 50
 class Kubelets(Protocol):
     """Calls the unary RPCs of node.proto."""
 
-    async def call(self, node: Node, rpc: str, request: Message) -> Any:
-        """The response of one node. Raises ApiError."""
+    @property
+    def call(self) -> "NodeCall":
+        """``await call(node, rpc, request)`` returns the response of one node. Raises ApiError."""
 
     async def call_each(self, nodes: Sequence[Node], rpc: str, request: Message) -> list[Any]:
         """The responses of those nodes that respond in time."""

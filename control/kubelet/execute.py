@@ -9,8 +9,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from google.protobuf.message import Message
-
 from control.api.pods.resources import has_pod_level
 from control.api.storage import claims
 from control.client import errors
@@ -95,14 +93,11 @@ class Executor:
             case RemoveContainer():
                 await self._remove(action.id)
             case StopSandbox():
-                await self._call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=action.id))
+                await self.services.runtime.call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=action.id))
             case RemoveSandbox():
                 await self._remove_sandbox(action.id)
             case FinishPod():
                 await self._finish()
-
-    async def _call(self, name: str, request: Message) -> Any:
-        return await self.services.runtime.call(name, request)
 
     # -- sandboxes -----------------------------------------------------------------------------------------------
 
@@ -118,7 +113,7 @@ class Executor:
         pod = self._pod()
         for sandbox_id in action.replaces:
             self.subject.event("Normal", "SandboxChanged", "Pod sandbox changed, it will be killed and re-created.")
-            await self._call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=sandbox_id))
+            await self.services.runtime.call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=sandbox_id))
         node = self.services.node_now()
         handler = await self._handler(pod.spec.runtimeClassName)
         if userns.is_requested(pod):
@@ -129,15 +124,15 @@ class Executor:
             self.subject.event("Warning", "DNSConfigForming", node.dns.missing)
         await in_thread(Path(config.log_directory).mkdir, parents=True, exist_ok=True)
         request = cri.RunPodSandboxRequest(config=config, runtime_handler=handler)
-        await self._call("RunPodSandbox", request)
+        await self.services.runtime.call("RunPodSandbox", request)
 
     async def _handler(self, class_: str) -> str:
         """The name by which the container runtime knows a RuntimeClass. Raises NotFound for a deleted class."""
         return (await self.services.client.get(RuntimeClass, class_)).handler if class_ else ""
 
     async def _remove_sandbox(self, sandbox_id: str) -> None:
-        await self._call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=sandbox_id))
-        await self._call("RemovePodSandbox", cri.RemovePodSandboxRequest(pod_sandbox_id=sandbox_id))
+        await self.services.runtime.call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=sandbox_id))
+        await self.services.runtime.call("RemovePodSandbox", cri.RemovePodSandboxRequest(pod_sandbox_id=sandbox_id))
         known = self.subject.runtime.containers if self.subject.runtime is not None else ()
         self.services.runtime.forget(c.id for c in known if c.sandbox_id == sandbox_id)
 
@@ -147,7 +142,7 @@ class Executor:
         spec = self._spec(action.name)
         container_id = action.created or await self._create(self._pod(), spec, action)
         await self._limit_new_pod(action.sandbox_id)
-        await self._call("StartContainer", cri.StartContainerRequest(container_id=container_id))
+        await self.services.runtime.call("StartContainer", cri.StartContainerRequest(container_id=container_id))
         self._link_log(action, container_id)
         self.subject.event("Normal", "Started", f"Started container {spec.name}", spec.name)
         if spec.lifecycle.HasField("postStart"):
@@ -179,7 +174,7 @@ class Executor:
                 if container.message_path:
                     Path(container.message_path).unlink(missing_ok=True)
         self._stopped.pop(container_id, None)
-        await self._call("RemoveContainer", cri.RemoveContainerRequest(container_id=container_id))
+        await self.services.runtime.call("RemoveContainer", cri.RemoveContainerRequest(container_id=container_id))
         self.services.runtime.forget([container_id])
 
     async def _create(self, pod: core.Pod, spec: core.Container, action: StartContainer) -> str:
@@ -200,7 +195,7 @@ class Executor:
         attempt = runtime.sandbox.attempt if runtime is not None and runtime.sandbox is not None else 0
         sandbox = sandbox_config(pod, attempt, node, inputs.userns)
         request = cri.CreateContainerRequest(pod_sandbox_id=action.sandbox_id, config=config, sandbox_config=sandbox)
-        response = await self._call("CreateContainer", request)
+        response = await self.services.runtime.call("CreateContainer", request)
         self.subject.event("Normal", "Created", f"Created container: {spec.name}", spec.name)
         return str(response.container_id)
 

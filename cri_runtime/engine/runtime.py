@@ -4,9 +4,9 @@ import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
+from google.protobuf.descriptor import FileDescriptor, MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 from cri_runtime.engine import legacy_runtime
@@ -20,6 +20,10 @@ from protos.knarr import images_pb2, pods_pb2
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
+
+    from protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
+    from protos.knarr.images_pb2_grpc import ImagesStub
+    from protos.knarr.pods_pb2_grpc import PodsStub
 
 
 class Process(NamedTuple):
@@ -35,13 +39,16 @@ class Runtime:
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
         self._channel = Channel(endpoint)
-        self.cri = Stub(endpoint, self._channel, cri.DESCRIPTOR.services_by_name["RuntimeService"])
-        self.cri_images = Stub(endpoint, self._channel, cri.DESCRIPTOR.services_by_name["ImageService"])
-        self.images = Stub(endpoint, self._channel, images_pb2.DESCRIPTOR.services_by_name["Images"])
-        self.pods = Stub(endpoint, self._channel, pods_pb2.DESCRIPTOR.services_by_name["Pods"])
+        self.cri = cast("RuntimeServiceStub", self._stub(cri.DESCRIPTOR, "RuntimeService"))
+        self.cri_images = cast("ImageServiceStub", self._stub(cri.DESCRIPTOR, "ImageService"))
+        self.images = cast("ImagesStub", self._stub(images_pb2.DESCRIPTOR, "Images"))
+        self.pods = cast("PodsStub", self._stub(pods_pb2.DESCRIPTOR, "Pods"))
         self.config: dict[str, Any] = {}
         """The runtime's flags."""
         self._is_legacy = False
+
+    def _stub(self, file: FileDescriptor, service: str) -> "Stub":
+        return Stub(self.endpoint, self._channel, file.services_by_name[service])
 
     async def connect(self) -> None:
         """Read the runtime's flags. Raises CallFailed, and OSError for a runtime that is not knarr's."""

@@ -297,7 +297,7 @@ async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, r
 
     async with open_channel(files.runtime_endpoint) as channel:
         stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
-        sandboxes = (await stub.ListPodSandbox(cri.ListPodSandboxRequest())).items
+        sandboxes = [*(await stub.ListPodSandbox(cri.ListPodSandboxRequest())).items]
         if containers := [sandbox for sandbox in sandboxes if is_restartable(sandbox)]:
             if (count := await asyncio.to_thread(_stop_containers, files, report, 0)) and keep:
                 report(f"stopped {count} container{'s' if count > 1 else ''}, which 'ctl container start' starts again")

@@ -55,11 +55,11 @@ def down(
     run_in_reverse_order([*selected, *orphans], take_down)
     project = project and project.choose(names, with_dependencies=False)
     filters = {"label": [f"{PROJECT}={name}"]}
-    for network in client.get("/networks", filters=filters):
+    for network in client.list_networks(filters=filters):
         if _is_owned(project, "networks", network["Name"]):
             remove_resource(client, "network", network["Name"])
     if volumes and (project or not names):
-        for volume in client.get("/volumes", filters=filters)["Volumes"] or ():
+        for volume in client.list_volumes(filters=filters):
             if _is_owned(project, "volumes", volume["Name"]):
                 remove_resource(client, "volume", volume["Name"])
     images = {key: project.image_of(key) for key in project.services} if project else {}

@@ -176,7 +176,7 @@ def export(
 @engine_command("diff")
 def diff(client: Client, name: str = cli.argument(metavar="CONTAINER")) -> None:
     """List what was added (A), changed (C) and deleted (D) in a container's file system."""
-    for change in client.get(f"{path_of(name)}/changes") or ():
+    for change in client.list_changes(path_of(name)):
         cli.echo(f"{'CAD'[change['Kind']]} {change['Path']}")
 
 

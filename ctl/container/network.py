@@ -106,7 +106,7 @@ def ls(
             "Internal": str(item["Internal"]).lower(),
             "Labels": ",".join(f"{name}={value}" for name, value in item["Labels"].items()),
         }
-        for item in client.get("/networks", filters=parse_filters(filters, FILTERS))
+        for item in client.list_networks(filters=parse_filters(filters, FILTERS))
     ]
     records.sort(key=lambda row: row["Name"])
     form = form or ("{{.ID}}" if quiet else preference("networksFormat"))

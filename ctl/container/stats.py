@@ -108,5 +108,5 @@ def top(
     options: tuple[str, ...] = cli.argument(nargs=-1, metavar="[PS OPTIONS]"),
 ) -> None:
     """Show a container's processes with their host PIDs. Options are passed to the host's ps."""
-    response = client.get(f"{path_of(name)}/top", ps_args=" ".join(options))
+    response = client.list_processes(path_of(name), ps_args=" ".join(options))
     cli.echo(table([response["Titles"], *(response["Processes"] or ())]), nl=False)

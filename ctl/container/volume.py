@@ -1,6 +1,6 @@
 """``ctl container volume``: docker's commands for volumes."""
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ctl.client.docker.engine import Client
 from ctl.client.docker.flags import parse_pairs
@@ -10,6 +10,9 @@ from ctl.container.group import engine_command, for_each_named, show_documents
 from ctl.lib.parsing import cli
 from ctl.lib.printing import docker_format
 from ctl.lib.printing.formatting import human_size
+
+if TYPE_CHECKING:
+    from ctl.client.docker.responses import Volume
 
 COLUMNS = {"Driver": "DRIVER", "Name": "VOLUME NAME"}
 FILTERS = ("dangling", "driver", "label", "name")
@@ -54,13 +57,13 @@ def ls(
     form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
 ) -> None:
     """List volumes."""
-    volumes = client.get("/volumes", filters=parse_filters(filters, FILTERS))["Volumes"] or []
+    volumes = client.list_volumes(filters=parse_filters(filters, FILTERS))
     records = sorted(map(row_of, volumes), key=lambda row: row["Name"])
     form = form or ("{{.Name}}" if quiet else preference("volumesFormat"))
     cli.echo(docker_format.format_rows(records, form, COLUMNS), nl=False)
 
 
-def row_of(document: dict[str, Any]) -> dict[str, str]:
+def row_of(document: "Volume") -> dict[str, str]:
     """Pure: the row of a volume, with docker's names for the fields."""
     usage = document.get("UsageData")
     return {

@@ -40,7 +40,7 @@ async def diff(cri: Cri, form: str, container_id: str = cli.argument(metavar="CO
         cli.echo("".join(f"{kind} {path}\n" for kind, path in differences), nl=False)
 
 
-def info_of(response: "pb.ContainerStatusResponse") -> dict[str, Any]:
+def info_of(response: "pb.ContainerStatusResponse | pb.PodSandboxStatusResponse") -> dict[str, Any]:
     """The JSON under ``info`` of a verbose status."""
     info = json.loads(response.info.get("info", "{}"))
     return info if isinstance(info, dict) else {}

@@ -138,7 +138,7 @@ def _find_container(context: Context, port: HostPort) -> str:
     with suppress(CtlError, OSError):
         if not (path := context.listening_engine_socket()):
             return ""
-        for container in Engine(path).get("/containers/json"):
+        for container in Engine(path).list_containers():
             published = (item for item in container["Ports"] or () if item.get("PublicPort"))
             if any(port.collides(HostPort(item["Type"].upper(), item["IP"], item["PublicPort"])) for item in published):
                 name = container["Names"][0].lstrip("/")

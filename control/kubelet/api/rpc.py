@@ -111,7 +111,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
     async def _relay(
         self, rpc: str, request: cri.ExecRequest | cri.AttachRequest, inputs: AsyncIterator[Any]
     ) -> AsyncGenerator[pb.StreamResponse, None]:
-        url = (await self.runtime.call(rpc, request)).url
+        url = (await self.runtime.call(rpc, request)).url  # type: ignore[call-overload]  # the rpc varies
         # No heartbeat: the runtime does not see a ping behind input that the process has not read yet.
         async with aclosing(remote_command(self.http, url, inputs, request.stdin, heartbeat_s=None)) as messages:
             async for message in messages:

@@ -145,7 +145,7 @@ class NodeApi:
         """Connect the client with the stream that the runtime offers for it."""
         if not wants_upgrade(request):
             raise ValueError("this is a stream: Upgrade request required")
-        response = await self._runtime.call(rpc, cri_request)
+        response = await self._runtime.call(rpc, cri_request)  # type: ignore[call-overload]  # the rpc varies
         return await tunnel(request, response.url)
 
     async def _run(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:

@@ -65,9 +65,9 @@ class SummaryProvider:
         """The summary now. Raises RuntimeCallError."""
         containers = (await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())).stats
         try:
-            pods = (await self._runtime.call("ListPodSandboxStats", cri.ListPodSandboxStatsRequest())).stats
+            pods = [*(await self._runtime.call("ListPodSandboxStats", cri.ListPodSandboxStatsRequest())).stats]
         except RuntimeCallError:  # containerd 1.6 has no statistics of pods
-            pods = ()
+            pods = []
         volumes = await self.volumes.read(self._kubelet.workers.values())
         measured = Measurements(self._machine(containers), containers, pods, self._start_times(), volumes)
         samples = samples_of(measured)

@@ -5,7 +5,7 @@ import logging
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
@@ -33,6 +33,8 @@ from protos.knarr.pods_pb2_grpc import PodsStub
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
+
+    from protos.calls_pb2 import RuntimeCall
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +97,7 @@ class Runtime:
         """Close the connection."""
         await self._channel.close()
 
-    async def call(self, name: str, request: "Message", timeout_s: float | None = CALL_TIMEOUT_S) -> Any:
+    async def _call(self, name: str, request: "Message", timeout_s: float | None = CALL_TIMEOUT_S) -> Any:
         """Call rpc ``name`` of ImageService, knarr's Pods or RuntimeService. ``timeout_s`` None: no limit."""
         stub: Any = next((stub for stub in (self._images, self._pods) if hasattr(stub, name)), self._runtime)
         try:
@@ -103,6 +105,8 @@ class Runtime:
                 return await getattr(stub, name)(request, timeout=timeout_s, wait_for_ready=False, metadata=metadata)
         except grpc.aio.AioRpcError as err:
             raise _wrap_error(name, err) from err
+
+    call = cast("RuntimeCall", _call)  # the name of the rpc determines the types of its request and response
 
     async def save(self, request: images_pb2.SaveRequest) -> AsyncIterator[images_pb2.Chunk]:
         """An archive with images, in chunks. Only knarr's runtime implements this."""
@@ -154,18 +158,16 @@ class Runtime:
 
     async def version(self) -> cri.VersionResponse:
         """Name and version of the runtime."""
-        response: cri.VersionResponse = await self.call("Version", cri.VersionRequest(version="v1"), 5.0)
-        return response
+        return await self.call("Version", cri.VersionRequest(version="v1"), 5.0)
 
     async def status(self) -> cri.StatusResponse:
         """The runtime's conditions: RuntimeReady and NetworkReady."""
-        response: cri.StatusResponse = await self.call("Status", cri.StatusRequest(), 10.0)
-        return response
+        return await self.call("Status", cri.StatusRequest(), 10.0)
 
     async def systemd_cgroups(self) -> bool:
         """True if the runtime takes systemd slices as cgroup parents. Without RuntimeConfig it takes cgroupfs paths."""
         try:
-            response: cri.RuntimeConfigResponse = await self.call("RuntimeConfig", cri.RuntimeConfigRequest(), 5.0)
+            response = await self.call("RuntimeConfig", cri.RuntimeConfigRequest(), 5.0)
         except RuntimeCallUnimplemented:
             return False
         return response.HasField("linux") and response.linux.cgroup_driver == cri.SYSTEMD
@@ -186,10 +188,10 @@ class Runtime:
         owned = [item for item in sandboxes.items if not self._owner or item.annotations.get(OWNER) == self._owner]
         for item in owned:
             states.setdefault(item.metadata.uid, set()).add((item.id, item.state))
-        for item in containers.containers:
-            uid = item.labels.get(POD_UID, "")
+        for container in containers.containers:
+            uid = container.labels.get(POD_UID, "")
             if not self._owner or uid in states:
-                states.setdefault(uid, set()).add((item.id, item.state))
+                states.setdefault(uid, set()).add((container.id, container.state))
         return {uid: hash(frozenset(known)) for uid, known in states.items()}
 
     async def observe(self, uid: str) -> PodRuntime:

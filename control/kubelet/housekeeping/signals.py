@@ -30,10 +30,10 @@ class SignalReader:
         if not self._memory_bytes:
             return
         try:
-            stats = (await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())).stats
+            stats = [*(await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())).stats]
         except RuntimeCallError as err:
             log.info("cannot get the memory usage of pods from the runtime", extra={"cause": str(err)})
-            stats = ()
+            stats = []
         self._used_bytes = sum(row.memory.working_set_bytes.value for row in stats if POD_UID in row.attributes.labels)
 
     async def find_images(self) -> None:

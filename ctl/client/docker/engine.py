@@ -20,7 +20,17 @@ if TYPE_CHECKING:
     from typing import Any
 
     from ctl.client.context import Context
-    from ctl.client.docker.responses import ContainerDetails, ContainerSummary
+    from ctl.client.docker.responses import (
+        Change,
+        ContainerDetails,
+        ContainerSummary,
+        ExecDetails,
+        ImageDetails,
+        Info,
+        Network,
+        Processes,
+        Volume,
+    )
 
 API_VERSION = "1.45"
 CHUNK_BYTES = 1 << 16
@@ -70,6 +80,41 @@ class Client:
         """The container at ``path``; see :func:`path_of`."""
         container: ContainerDetails = self.get(f"{path}/json")
         return container
+
+    def list_changes(self, path: str) -> list[Change]:
+        """The changed files of the container at ``path``."""
+        changes: list[Change] = self.get(f"{path}/changes") or []
+        return changes
+
+    def list_processes(self, path: str, **query: object) -> Processes:
+        """The process table of the container at ``path``."""
+        processes: Processes = self.get(f"{path}/top", **query)
+        return processes
+
+    def inspect_exec(self, path: str) -> ExecDetails:
+        """The exec instance at ``path``."""
+        details: ExecDetails = self.get(f"{path}/json")
+        return details
+
+    def inspect_image(self, name: str) -> ImageDetails:
+        """The image with this name or ID."""
+        image: ImageDetails = self.get(f"/images/{name}/json")
+        return image
+
+    def list_networks(self, **query: object) -> list[Network]:
+        """The networks that ``query`` selects."""
+        networks: list[Network] = self.get("/networks", **query)
+        return networks
+
+    def list_volumes(self, **query: object) -> list[Volume]:
+        """The volumes that ``query`` selects."""
+        volumes: list[Volume] = self.get("/volumes", **query)["Volumes"] or []
+        return volumes
+
+    def info(self) -> Info:
+        """The properties of the engine and its host."""
+        info: Info = self.get("/info")
+        return info
 
     def post(self, path: str, body: Any = None, /, **query: object) -> Any:
         """The JSON response to a POST; None if it is empty, as for 204 and 304."""

@@ -1,9 +1,9 @@
-"""The Docker API's responses about containers, with the fields that ctl reads.
+"""The Docker API's responses, with the fields that ctl reads.
 
 Import this module for annotations only (``if TYPE_CHECKING:``).
 """
 
-from typing import NotRequired, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 
 class Port(TypedDict):
@@ -120,4 +120,69 @@ class ContainerDetails(TypedDict):
     State: ContainerState
     Config: ContainerConfig
     HostConfig: HostConfig
+    Mounts: list[MountPoint]
     NetworkSettings: NetworkSettings
+
+
+class ExecDetails(TypedDict):
+    """The response to ``GET /exec/ID/json``."""
+
+    ExitCode: int | None
+
+
+class ImageDetails(TypedDict):
+    """The response to ``GET /images/NAME/json``."""
+
+    Id: str
+    Config: dict[str, Any]
+
+
+class Network(TypedDict):
+    """An item of ``GET /networks``."""
+
+    Id: str
+    Name: str
+    Created: str
+    Driver: str
+    Scope: str
+    EnableIPv6: bool
+    Internal: bool
+    Labels: dict[str, str]
+
+
+class VolumeUsage(TypedDict):
+    """The usage of a volume, which only ``GET /system/df`` reports."""
+
+    RefCount: int
+    Size: int
+
+
+class Volume(TypedDict):
+    """An item of ``GET /volumes``."""
+
+    Name: str
+    Driver: str
+    Mountpoint: str
+    UsageData: NotRequired[VolumeUsage | None]
+    Scope: str
+    Labels: dict[str, str]
+
+
+class Info(TypedDict):
+    """The response to ``GET /info``."""
+
+    SecurityOptions: NotRequired[list[str] | None]
+
+
+class Change(TypedDict):
+    """An item of ``GET /containers/ID/changes``."""
+
+    Kind: int
+    Path: str
+
+
+class Processes(TypedDict):
+    """The response to ``GET /containers/ID/top``."""
+
+    Titles: list[str]
+    Processes: list[list[str]]

@@ -150,7 +150,7 @@ def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool =
     output = b""
     with client.upgrade(f"{path}/start", terminal) as stream, suppress(Detached):
         output = _copy_streams(client, path, stream, stdin, tty, keys)
-    return _explain_exit(client, client.get(f"{path}/json")["ExitCode"] or 0, output)
+    return _explain_exit(client, client.inspect_exec(path)["ExitCode"] or 0, output)
 
 
 def _explain_exit(client: Client, code: int, output: bytes) -> int:
@@ -168,7 +168,7 @@ def has_single_id(client: Client) -> bool:
     from knarr.containers.single_id import SECURITY_OPTION
 
     with suppress(CtlError):
-        return SECURITY_OPTION in (client.get("/info").get("SecurityOptions") or ())
+        return SECURITY_OPTION in (client.info().get("SecurityOptions") or ())
     return False
 
 

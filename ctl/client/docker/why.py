@@ -61,7 +61,7 @@ def overview(engine: Client, with_finished: bool = True) -> pb.WhyResponse:
 
 def _list(engine: Client) -> list[Container]:
     containers = []
-    for entry in engine.get("/containers/json", all=True, limit=CONTAINERS_MAX):
+    for entry in engine.list_containers(all=True, limit=CONTAINERS_MAX):
         with suppress(DaemonError):  # it was removed meanwhile
             containers.append(inspect(engine, entry["Id"]))
     return sorted(containers, key=lambda container: container.name)
@@ -84,10 +84,10 @@ def _explain(engine: Client, container: Container, containers: Sequence[Containe
         output = b"".join(data for _, data in response.frames(details["Config"]["Tty"]))
         container = replace(container, log=output.decode(errors="replace").splitlines())
     with suppress(DaemonError):  # the name was removed
-        current = engine.get(f"/images/{details['Config']['Image']}/json")["Id"]
+        current = engine.inspect_image(details["Config"]["Image"])["Id"]
         container = replace(container, is_image_replaced=current != details["Image"])
     with suppress(DaemonError):  # the image was removed
-        container = replace(container, image_config=engine.get(f"/images/{details['Image']}/json")["Config"] or {})
+        container = replace(container, image_config=engine.inspect_image(details["Image"])["Config"] or {})
     container = replace(container, facts=_diagnose(engine, container))
     return docker.why(container, [other for other in containers if other.details["Id"] != details["Id"]])
 

@@ -27,7 +27,7 @@ class Container:
 
     async def targets(self) -> list[Target]:
         """One target per published TCP port. Raises NotReady, CtlError."""
-        container = self._engine.get(f"{path_of(self._name)}/json")
+        container = self._engine.inspect_container(path_of(self._name))
         if container["State"]["Status"] == "restarting":
             raise NotReady("is restarting")
         if container["State"]["Status"] != "running":

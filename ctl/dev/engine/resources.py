@@ -11,6 +11,7 @@ import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from ctl.client.docker.engine import Client
 from ctl.client.docker.errors import DaemonError
@@ -35,6 +36,9 @@ from ctl.projects.engine.containers import (
 )
 from ctl.projects.engine.up import Up
 from ctl.projects.watch.images import Image
+
+if TYPE_CHECKING:
+    from ctl.client.docker.responses import Volume
 
 MOUNT = "knarr.dev/mount"
 """A label of anonymous volumes: ``SERVICE:PATH``."""
@@ -91,7 +95,7 @@ class Resources:
                 fail(f"the container {container.name} belongs to the project {project.name} in {place}: {remedy}")
         if names := ", ".join(container.name for container in others if not container.is_one_off):
             notes.append(f"Updating the containers of 'compose up', which 'ctl dev --down' will not remove: {names}")
-        existing = {item["Name"]: item["Labels"] or {} for item in self.client.get("/volumes")["Volumes"] or ()}
+        existing = {item["Name"]: item["Labels"] or {} for item in self.client.list_volumes()}
         for key, volume in project.used("volumes").items():
             name = volume["name"]
             if name not in existing or volume.get("external") or self.owns(existing[name]):
@@ -112,7 +116,7 @@ class Resources:
 
     def remove_all(self, project: Project | None, with_volumes: bool) -> bool:
         """Remove what it has created, and return whether there was anything."""
-        networks = [item for item in self.client.get("/networks") if self.owns(item["Labels"])]
+        networks = [item for item in self.client.list_networks() if self.owns(item["Labels"])]
         volumes, containers = self._volumes(), self.containers()
         for container in self.composed(project) if project else ():
             report_progress(f"Container {container.name} kept: 'ctl dev' did not create it")
@@ -143,8 +147,8 @@ class Resources:
                 with suppress(DaemonError):  # the current one is in use
                     self.client.delete(f"/volumes/{volume['Name']}")
 
-    def _volumes(self) -> list[Data]:
-        return [item for item in self.client.get("/volumes")["Volumes"] or () if self.owns(item["Labels"])]
+    def _volumes(self) -> list["Volume"]:
+        return [item for item in self.client.list_volumes() if self.owns(item["Labels"])]
 
 
 def _is_composed(container: Container, project: Project) -> bool:
@@ -178,9 +182,9 @@ class LabeledUp(Up):
         taken = [*host["Tmpfs"], *(bind.split(":")[-2] for bind in host["Binds"])]
         taken += [mount["Target"] for mount in host["Mounts"]]
         for source in host.get("VolumesFrom", ()):
-            mounts = self._client.get(f"/containers/{source.partition(':')[0]}/json")["Mounts"]
+            mounts = self._client.inspect_container(f"/containers/{source.partition(':')[0]}")["Mounts"]
             taken += [mount["Destination"] for mount in mounts]
-        declared = self._client.get(f"/images/{body['Image']}/json")["Config"].get("Volumes") or ()
+        declared = self._client.inspect_image(body["Image"])["Config"].get("Volumes") or ()
         targets = {*map(_absolute, declared)} - {*map(_absolute, taken)}
         host["Mounts"] += [{"Type": "volume", "Target": target} for target in sorted(targets)]
         for mount in filter(_is_anonymous, host["Mounts"]):

@@ -2,7 +2,6 @@
 
 import asyncio
 from pathlib import Path
-from typing import Any
 
 import grpc
 
@@ -56,7 +55,7 @@ def check(endpoint: str) -> str:
 
 async def _check(endpoint: str) -> str:
     async with open_channel(endpoint) as channel:
-        runtime: Any = RuntimeServiceStub(channel)
+        runtime = RuntimeServiceStub(channel)
         try:
             version = await runtime.Version(cri.VersionRequest(), timeout=TIMEOUT_S)
             status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=TIMEOUT_S)
@@ -105,7 +104,7 @@ async def remove_pods(cluster: LocalCluster) -> int:
     Other pods and containers are kept. Raises LocalClusterError.
     """
     async with open_channel(cluster.settings.runtime) as channel:
-        runtime: Any = RuntimeServiceStub(channel)
+        runtime = RuntimeServiceStub(channel)
         try:
             sandboxes = (await runtime.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=REMOVAL_S)).items
             own_ids = [

@@ -42,7 +42,7 @@ Stop = Callable[[], Coroutine[Any, Any, None]]
 class NodeRuntime:
     """A node's runtime. ``host_netns``: the node's host network, unless that is the network of this process."""
 
-    stub: Any
+    stub: RuntimeServiceStub
     host_netns: Path | None
 
     async def running_pods(self, report: Reporter) -> list["RunningPod"]:

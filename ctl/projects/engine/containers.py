@@ -144,7 +144,7 @@ def post_start_hooks(client: Client, container_id: str, service: Service) -> Ite
     def run() -> None:
         try:
             while True:
-                # Read before the request, so that the container is checked once more after the event.
+                # Read before the request, so that the container is checked once more after the block ends.
                 was_over = is_over.wait(START_POLL_S)
                 found = client.list_containers(all=True, filters={"id": [container_id]})
                 if found and found[0]["State"] != "created":

@@ -173,7 +173,7 @@ class Containers:
         body = {"Cmd": command, "User": "0", "AttachStdout": True, "AttachStderr": True}
         path = "/exec/" + self._client.post(f"{container.path}/exec", body)["Id"]
         self._client.upgrade(f"{path}/start", {}).read()
-        return int(self._client.get(f"{path}/json")["ExitCode"] or 0)
+        return int(self._client.inspect_exec(path)["ExitCode"] or 0)
 
     def _run_hook(self, container: Container, hook: Hook) -> None:
         if code := execute(self._client, container.id, exec_body(hook)):

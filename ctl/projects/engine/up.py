@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from ctl.client.docker.engine import Client
 from ctl.client.images.docker_config import with_proxies
@@ -33,6 +33,9 @@ from ctl.projects.engine.containers import (
     stop_container,
 )
 from ctl.projects.engine.resources import apply_change, plan_changes
+
+if TYPE_CHECKING:
+    from ctl.client.docker.responses import ImageDetails
 
 POLL_S = 0.1
 CRASH_LOOP_RESTARTS = 10
@@ -199,9 +202,8 @@ class Up:
         body["Labels"][labels.IMAGE] = self._image(name)["Id"]
         return body
 
-    def _image(self, name: str) -> Data:
-        image: Data = self._client.get(f"/images/{self.image_of(name)}/json")
-        return image
+    def _image(self, name: str) -> ImageDetails:
+        return self._client.inspect_image(self.image_of(name))
 
     def _resolve(self, service: Service) -> Service:
         """The service with containers in place of the other services that it refers to."""

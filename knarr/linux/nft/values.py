@@ -11,7 +11,7 @@ NEWTABLE, DELTABLE, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, GETSETELEM, DELSETELE
 GETTABLE, GETCHAIN, DELCHAIN, GETRULE, DELRULE = 1, 4, 5, 7, 8
 NFPROTO_ANY, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_BRIDGE, NFPROTO_IPV6 = 0, 1, 2, 7, 10
 
-R0, R1, R2, R3, R4, R5, R6 = range(8, 15)
+R0, R1, R2, R3, R4, R5 = range(8, 14)
 TYPE_IPV4, TYPE_PROTO, TYPE_PORT, TYPE_MARK, TYPE_DEVICE = 7, 12, 13, 19, 20
 """nft's types for the parts of a key (``ipv4_addr``, ``inet_proto``, ``inet_service``...): only listings use them."""
 
