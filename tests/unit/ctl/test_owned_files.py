@@ -94,3 +94,13 @@ def test_a_new_state_directory_may_have_a_copy_of_an_image_store(tmp_path):
     (tmp_path / "cri/notes.txt").write_text("mine")
     with pytest.raises(LocalClusterError, match="contains cri"):
         owned_files.check_unused(Layout(tmp_path))
+
+
+def test_only_an_empty_lock_file_shows_that_knarr_has_used_a_directory(layout):
+    owned_files.check_unused(layout)  # it does not exist yet
+    write(layout.state_dir, "volumes/db/data")
+    (layout.state_dir / "config").touch()
+    with pytest.raises(LocalClusterError, match="contains config, volumes"):
+        owned_files.check_unused(layout)
+    layout.lock.touch()
+    owned_files.check_unused(layout)

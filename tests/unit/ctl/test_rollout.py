@@ -124,3 +124,8 @@ def test_a_rollback_restores_the_annotations_of_the_revision(manifest: Callable[
     before = manifest(text.format("ReplicaSet", REVISION, 1, "first", "old"))
     now = manifest(text.format("Deployment", REVISION, 2, "second", "new"))
     assert annotations_with(before, now) == {REVISION: "2", "cause": "first", "old": "x"}
+
+
+def test_a_rollout_within_its_deadline_has_not_failed(deployment: Callable[[str], Any]) -> None:
+    status = "{observedGeneration: 2, conditions: [{type: Progressing, status: 'True', reason: ReplicaSetUpdated}]}"
+    assert not progress(deployment(status))[1]

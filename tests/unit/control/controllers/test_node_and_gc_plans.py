@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from control.controllers.cleanup.garbage_collector import blocking, can_finalize, classify
-from control.controllers.cleanup.pod_gc import plan_garbage
+from control.controllers.cleanup.pod_gc import is_out_of_service, plan_garbage
 from control.controllers.network.load_balancer import plan_address
 from control.controllers.nodes.lifecycle import assess, evictions, with_taints, with_unknown
 from protos.k8s import core_v1_pb2 as core
@@ -158,3 +158,17 @@ def test_owners_in_an_ownership_cycle_can_be_finalized(owned: dict[str, list[str
     waiting = {uid: owner(uid, "foregroundDeletion", deleting=True) for uid in owned}
     find = lambda match: [waiting.get(uid) or owner(uid) for uid in owned[match.metadata.uid]]  # noqa: E731
     assert {uid for uid, obj in waiting.items() if can_finalize(obj, find)} == going
+
+
+def test_pending_pods_and_pods_that_may_still_run_are_not_garbage(pod: Any) -> None:
+    pods = [pod("pending", on=""), pod("stopping", deleting=True), pod("tolerating", on="off")]
+    stuck = pod("stuck", on="off", deleting=True)
+    assert [garbage.pod for garbage in plan_garbage([*pods, stuck], {"n1", "off"}, set(), off={"off"})] == [stuck]
+
+
+def test_a_node_is_out_of_service_only_if_it_is_tainted_and_not_ready() -> None:
+    tainted = {"taints": [{"key": "node.kubernetes.io/out-of-service"}]}
+    assert is_out_of_service(core.Node(spec=tainted))
+    assert not is_out_of_service(core.Node(spec=tainted, status={"conditions": [{"type": "Ready", "status": "True"}]}))
+    assert not is_out_of_service(core.Node())
+    assert not is_out_of_service(None)

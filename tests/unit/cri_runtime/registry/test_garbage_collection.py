@@ -132,3 +132,10 @@ async def test_pushes_during_collection_all_complete(served: RunningRegistry, pu
         assert await pushes.status("GET", f"{served.base}/v2/r/manifests/t{number}") == 200
         for data in (b"shared", b"%d" % number):
             assert await pushes.status("GET", f"{served.base}/v2/r/blobs/{Digest.of(data)}") == 200
+
+
+@pytest.mark.parametrize("served", [policy(untagged=True, grace_s=3600)], indirect=True)
+async def test_a_manifest_that_awaits_its_index_gets_a_grace_period(served: RunningRegistry, pushes: Any) -> None:
+    digest = await pushes.image(served.base, "", b"layer")
+    await served.collector.collect()
+    assert await pushes.status("GET", f"{served.base}/v2/r/manifests/{digest}") == 200

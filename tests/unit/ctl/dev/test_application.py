@@ -118,6 +118,7 @@ def test_images_are_built_after_their_bases(application):
     project = application(files).project
     assert in_build_order(project, project.services) == ["tools", "app", "worker", "beat"]
     assert with_dependents(project, ["app"]) == {"app", "worker", "beat"}
+    assert with_dependents(project, ["tools"]) == {"tools", "app", "worker", "beat"}
     assert sharing_build(project, "beat") == ["worker", "beat"]
     assert [*application(files, files=["k8s"]).project.services] == ["app", "tools"]
 

@@ -504,4 +504,14 @@ replacements:
   targets:
   - {{select: {{kind: Deployment}}, fieldPaths: [spec.x], options: {{create: true, delimiter: ",", index: -1}}}}
 {WEB}""",
+    "unset namespaces only": """
+resources: [objects.yaml]
+transformers: [namespace.yaml]
+## namespace.yaml
+{apiVersion: builtin, kind: NamespaceTransformer, metadata: {name: a, namespace: shop}, unsetOnly: true}
+## objects.yaml
+{apiVersion: v1, kind: ConfigMap, metadata: {name: kept, namespace: other}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: moved}}
+""",
 }

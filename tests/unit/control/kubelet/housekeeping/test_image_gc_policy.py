@@ -44,3 +44,9 @@ def test_a_maximum_age_counts_once_the_kubelet_is_that_old() -> None:
 
 def test_the_shortage_message_names_the_disk_usage() -> None:
     assert "(97% of 1.0 GiB used)" in shortage_message(Level(40 << 20, 1 << 30), 7)
+
+
+def test_a_nearly_full_disk_keeps_its_images_while_it_has_the_spare_bytes() -> None:
+    policy = ImagePolicy(spare_bytes=50)
+    assert target_free_bytes(policy, Level(available=50, capacity=1000)) == 0
+    assert target_free_bytes(policy, Level(available=49, capacity=1000)) == 100

@@ -1,0 +1,39 @@
+"""Which objects ``ctl apply --prune`` deletes from a real API server."""
+
+import pytest
+
+from control.commands.apply import LAST_APPLIED
+from ctl.lib.errors import CtlError
+from ctl.verbs.common.prune import Deletion, prune_objects
+from protos.k8s.core_v1_pb2 import ConfigMap, Secret
+from protos.k8s.rbac_v1_pb2 import ClusterRole
+
+
+async def test_only_applied_objects_of_the_selection_are_pruned(client):
+    async def create(kind, name, namespace="default", app="web", annotation=LAST_APPLIED):
+        metadata = {"name": name, "namespace": namespace, "labels": {"app": app}, "annotations": {annotation: "{}"}}
+        return await client.create(kind(metadata=metadata))
+
+    async def names():
+        pages = [await client.list(kind, None, "app") for kind in (ConfigMap, Secret, ClusterRole)]
+        return {item.metadata.name for page in pages for item in page.items}
+
+    async def prune(*kinds, has_namespace=True, dry_run="none"):
+        before = await names()
+        await prune_objects(client, [current], "app=web", kinds, has_namespace, dry_run, "", Deletion())
+        return before - await names()
+
+    current = await create(ConfigMap, "current")
+    await create(ConfigMap, "removed")
+    await create(ConfigMap, "never-applied", annotation="note")
+    await create(ConfigMap, "other-app", app="db")
+    await create(ConfigMap, "other-namespace", "kube-system")
+    await create(Secret, "secret")
+    await create(ClusterRole, "role", "")
+    roles = "rbac.authorization.k8s.io/v1/ClusterRole"
+    assert await prune(dry_run="client") == set()
+    assert await prune("core/v1/ConfigMap", roles) == {"removed"}
+    assert await prune() == {"secret"}
+    assert await prune(roles, has_namespace=False) == {"role"}
+    with pytest.raises(CtlError, match="invalid GroupVersionKind"):
+        await prune("v1/Secret")
