@@ -61,7 +61,7 @@ def choose_placement(
         more = f" (and {len(differences) - 1} more)" if differences[1:] else ""
         place, reason = ENGINE, f"pods would change the application: {differences[0].rstrip('.')}{more}"
     else:
-        place, reason = PODS, "the project means the same there"
+        place, reason = PODS, "the project behaves there as it does with Compose"
     other = ENGINE if place == PODS else PODS
     if presence[other] == Presence.DEPLOYED > presence[place]:
         fail(

@@ -125,6 +125,7 @@ container top web
 container stats --no-stream
 container diff web
 container commit web kubia:changed
+container context
 container export -o web.tar web
 container update --memory 256m web
 container pause web

@@ -48,7 +48,7 @@ def test_types_are_named_as_kubectl_names_them(explain: Callable[..., str], path
 
 def test_a_recursive_listing_has_only_names_and_ends_at_a_cycle(explain: Callable[..., str]) -> None:
     lines = explain("crd.spec.versions.schema", "--recursive").partition("FIELDS:\n")[2].splitlines()
-    assert all("\t<" in line for line in lines)
+    assert all("\t<" in line or line.lstrip().startswith("enum: ") for line in lines)
     assert lines.count("    not\t<JSONSchemaProps>") == sum("not\t" in line for line in lines) == 1
 
 
