@@ -4,7 +4,6 @@ Source: docs.docker.com, "Docker contexts", and the files that ``docker context 
 """
 
 import os
-from contextlib import suppress
 
 from ctl.client.images.credentials import docker_config_file, read_config, warn_once
 from ctl.lib.errors import CtlError
@@ -39,8 +38,10 @@ def warn_about_ignored_settings(engine_socket: str) -> None:
     """Warn if docker would use another context, or would send additional headers."""
     if (name := os.environ.get("DOCKER_CONTEXT")) and not selects(name, engine_socket):
         warn_once(f"DOCKER_CONTEXT={name} is ignored, because ctl always uses its own engine: unset it, or use docker")
-    with suppress(CtlError):  # the commands that need the file report that it is damaged
+    try:
         headers = read_config(docker_config_file()).get("HttpHeaders")
-        # Old versions of docker have saved their User-Agent in every file.
-        if isinstance(headers, dict) and any(header.lower() != "user-agent" for header in headers):
-            warn_once(f"{docker_config_file()}: HttpHeaders is ignored, because ctl connects to its engine directly")
+    except CtlError:  # the commands that need the file report that it is damaged
+        return
+    # Old versions of docker have saved their User-Agent in every file.
+    if isinstance(headers, dict) and any(header.lower() != "user-agent" for header in headers):
+        warn_once(f"{docker_config_file()}: HttpHeaders is ignored, because ctl connects to its engine directly")
