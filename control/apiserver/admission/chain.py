@@ -71,14 +71,14 @@ class AdmissionChain:
         if not self._calls_webhooks(request):
             receive, prepare = write.steps()
             return await self._mutate_built_in(request, receive, (normalizing, *prepare, checking))
+        receive, prepare = write.steps_around_webhooks()
+        basis = await self._mutate_built_in(request, receive)
+        received = await compute(meta.copy_of, request.obj)
 
         async def readmit() -> None:
             nonlocal basis
             basis |= await self._mutate_built_in(request, (partial(_restore_invalid_entries, received),))
 
-        receive, prepare = write.steps_around_webhooks()
-        basis = await self._mutate_built_in(request, receive)
-        received = await compute(meta.copy_of, request.obj)
         await self.webhooks.mutate(request, readmit)
         await _edit(request.obj, normalizing, *prepare, checking)
         return basis

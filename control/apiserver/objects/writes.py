@@ -113,10 +113,10 @@ class Update:
     def __init__(self, kind: Kind, old: ApiObject, new: ApiObject, options: WriteOptions) -> None:
         self._kind, self._old, self._options, self._now = kind, old, options, times.now()
         identity = old.metadata.namespace, old.metadata.name
-        details = options.subresource, options.dry_run, options.version
         self.request = Request(
-            "update", kind, *identity, options.user, new, old, *details, is_reviewed=bool(options.review)
-        )
+            "update", kind, *identity, options.user, new, old, options.subresource, options.dry_run, options.version,
+            is_reviewed=options.review is not None,
+        )  # fmt: skip
 
     def steps(self) -> Steps:
         """Ownership is recorded first, because what admission and the server set has no owner."""
