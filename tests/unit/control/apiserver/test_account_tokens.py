@@ -19,7 +19,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from support.waiting import until_async
 
 from control.api.kinds import by_name
-from control.api.security import nodecertificates, renewaltokens, revocations
+from control.api.security import jointokens, nodecertificates, renewaltokens, revocations
 from control.apiserver.main import Options, advertised_address, apiserver
 from control.client import Client, errors
 from knarr.formats import jwt
@@ -330,3 +330,16 @@ async def test_aggregated_roles_show_the_rules_that_they_select(admin: Client) -
     await admin.delete(rbac.ClusterRole, "widgets")
     await wait_for_object(admin, rbac.ClusterRole, "monitoring", lambda role: not role.rules)
     await wait_for_object(admin, rbac.ClusterRole, "view", lambda role: role.rules == view.rules)
+
+
+async def test_a_bootstrap_token_must_match_an_unexpired_secret(signing: Any, admin: Client, authority: Any) -> None:
+    valid, expired, unknown = (jointokens.generate() for _ in range(3))
+    await admin.create(jointokens.to_secret(valid, None))
+    await admin.create(jointokens.to_secret(expired, 1))
+    await admin.list(core.Secret)  # wait for the caches to sync
+    mistyped = jointokens.Token(valid.id, unknown.secret)
+    context = ssl.create_default_context(cafile=authority.ca)
+    async with aiohttp.ClientSession(f"https://{signing.rest_listen}") as http:
+        for token, status in ((valid, 403), (expired, 401), (unknown, 401), (mistyped, 401)):
+            async with http.get(PODS, headers={"Authorization": f"Bearer {token}"}, ssl=context) as response:
+                assert response.status == status

@@ -395,3 +395,12 @@ def test_an_index_that_overtakes_a_failed_one_is_reported() -> None:
     assert not reconcile(world.job, world.pods.values(), True, NOW).leniencies
     world.end("p0", 1)
     assert reconcile(world.job, world.pods.values(), True, NOW).leniencies == [(Leniency.JOB_INDEX, "index 0")]
+
+
+def test_a_success_policy_without_indexes_counts_any_of_them() -> None:
+    policy = {"rules": [{"succeededCount": 2}]}
+    cluster = World(completions=3, parallelism=3, completionMode="Indexed", successPolicy=policy).settle()
+    cluster.end("p2")
+    assert not cluster.settle().conditions()
+    cluster.end("p0")
+    assert cluster.settle().conditions() == {"SuccessCriteriaMet": "SuccessPolicy"}

@@ -291,3 +291,20 @@ async def test_an_ephemeral_volume_gets_a_claim_that_its_pod_owns(client: Client
     created = await client.get(core.PersistentVolumeClaim, "web-scratch", "default")
     assert created.metadata.ownerReferences[0].uid == pod.metadata.uid and created.metadata.labels["use"] == "scratch"
     assert (cluster / created.spec.volumeName).is_dir()
+
+
+async def test_a_deleted_volume_stays_while_it_is_bound(client: Client) -> None:
+    uid = (await client.create(claim(uid="", volumeName="disk"))).metadata.uid
+    await client.create(volume("disk", claimRef={"namespace": "default", "name": "data", "uid": uid}))
+    await client.delete(core.PersistentVolume, "disk")
+    controller = VolumeController(Environment(client))
+
+    async def is_cached() -> bool:
+        return controller.volumes.get("disk") is not None
+
+    async with asyncio.TaskGroup() as tasks:
+        informer = tasks.create_task(controller.volumes.run())  # the cache of claims stays empty, as if it lagged
+        await until_async(is_cached)
+        await controller.sync("disk")
+        informer.cancel()
+    assert (await client.get(core.PersistentVolume, "disk")).status.phase == "Bound"
