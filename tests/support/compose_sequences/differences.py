@@ -70,10 +70,12 @@ def _keeps_resources_of_dependencies(outcome: Outcome) -> bool:
 
 
 def _keeps_aliases(outcome: Outcome) -> bool:
-    return (
-        bool(re.search(r"Network \S+ Recreated", outcome.output))
-        and outcome.aspects == {"resolves"}
-        and all({*actual} > {*expected} for actual, expected in outcome.differences.values())
+    skipped = RESOURCES if "--no-deps" in outcome.step.words else ()  # that difference can occur in the same step
+    return bool(re.search(r"Network \S+ Recreated", outcome.output)) and all(
+        {*(actual or ())} > {*expected}
+        if aspect == "resolves" and expected is not None
+        else aspect in skipped and actual is None
+        for (_, aspect), (actual, expected) in outcome.differences.items()
     )
 
 
