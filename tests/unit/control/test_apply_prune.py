@@ -5,7 +5,7 @@ import pytest
 from control.commands.apply import LAST_APPLIED
 from ctl.lib.errors import CtlError
 from ctl.verbs.common.prune import Deletion, prune_objects
-from protos.k8s.core_v1_pb2 import ConfigMap, Secret
+from protos.k8s.core_v1_pb2 import ConfigMap, Pod, Secret
 from protos.k8s.rbac_v1_pb2 import ClusterRole
 
 
@@ -37,3 +37,11 @@ async def test_only_applied_objects_of_the_selection_are_pruned(client):
     assert await prune(roles, has_namespace=False) == {"role"}
     with pytest.raises(CtlError, match="invalid GroupVersionKind"):
         await prune("v1/Secret")
+
+
+@pytest.mark.parametrize(("flag", "expected_s"), [(-1, 30), (7, 7)])
+async def test_a_pod_gets_its_grace_period_and_is_not_awaited(client, flag, expected_s):
+    spec = {"nodeName": "n1", "containers": [{"name": "db", "image": "db"}]}
+    pod = await client.create(Pod(metadata={"name": "db", "namespace": "default"}, spec=spec))
+    await Deletion(grace_period=flag, timeout="1s").delete(client, pod)
+    assert (await client.get(Pod, "db", "default")).metadata.deletionGracePeriodSeconds == expected_s
