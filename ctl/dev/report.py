@@ -26,6 +26,7 @@ from ctl.lib.errors import CtlError
 from ctl.projects.compose.progress import report_detail, report_progress
 from ctl.projects.compose.schema import Data
 from knarr.rpc.blocking_client import run_blocking
+from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.core_v1_pb2 import Pod
 from protos.knarr import insight_pb2 as pb
 
@@ -156,6 +157,8 @@ class Reporter:
         may_complete = workload.key.kind == "Deployment" and workload.key.name in self._one_shots
         unready = [pod for pod in pods if not _is_ready(pod)]
         is_complete = any(pod.status.phase == "Succeeded" or (may_complete and _has_completed(pod)) for pod in pods)
+        if is_complete and workload.is_parallel_job and not state.is_complete:
+            is_complete = self._has_job_completed(workload.key)
         is_running = not unready and (state.is_ready or len(pods) >= workload.replicas)
         if workload.key.kind == "Deployment" and not state.is_ready and any(map(_is_ready, self._old_pods(workload))):
             is_running = False  # the old code still gets requests
@@ -187,6 +190,13 @@ class Reporter:
             self._report_problem(
                 state, key, run_blocking(explain_object(self._client, pb.WhyRequest(object=reference)))
             )
+
+    def _has_job_completed(self, key: Key) -> bool:
+        try:
+            job = run_blocking(self._client.get(Job, key.name, key.namespace))
+        except errors.NotFound:
+            return False
+        return meta.condition_is(job.status.conditions, "Complete")
 
     def _closed_ports(self, workload: Workload, pods: Sequence[Pod]) -> str:
         """The published ports of a server that listens on none. Django's keeps running after an error in the code."""

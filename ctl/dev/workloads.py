@@ -63,6 +63,8 @@ class Workload:
     revision: str
     replicas: int
     slots: list[Slot] = field(default_factory=list)
+    is_parallel_job: bool = False
+    """Whether it is a Job that may need more than one successful pod."""
 
 
 def key_of(document: Data) -> Key:
@@ -126,7 +128,10 @@ def prepare(
         add_metadata(template, "labels", PROJECT, project_id)
         add_metadata(template, "annotations", REVISION, revision)
         replicas = 0 if key.kind == "CronJob" else document["spec"].get("replicas")
-        workloads.append(Workload(key, document["apiVersion"], revision, 1 if replicas is None else replicas, slots))
+        replicas = 1 if replicas is None else replicas
+        counts = (document["spec"].get(name) for name in ("completions", "parallelism"))
+        is_parallel = document["apiVersion"] == "batch/v1" and any(count not in (None, 1) for count in counts)
+        workloads.append(Workload(key, document["apiVersion"], revision, replicas, slots, is_parallel))
     return workloads
 
 

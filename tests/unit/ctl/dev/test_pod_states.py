@@ -8,6 +8,7 @@ import pytest
 from ctl.dev.report import Reporter
 from ctl.dev.start_order import has_failed
 from ctl.dev.workloads import prepare
+from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.core_v1_pb2 import Pod
 
 READY = Pod(status={"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]})
@@ -31,6 +32,25 @@ def test_a_deployment_needs_all_its_replicas_and_a_job_must_succeed(kind, pods, 
     reporter.expect(prepare([document], "shop", lambda *_: None, {}), [])
     reporter.poll()
     assert [status.state for status in reporter.statuses()] == [expected]
+
+
+@pytest.mark.parametrize("field", ["completions", "parallelism"])
+def test_a_job_of_several_pods_has_not_completed_with_its_first(field):
+    spec = {field: 3, "template": {"spec": {"containers": [{"name": "web", "image": "web"}]}}}
+    document = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "web", "namespace": "a"}, "spec": spec}
+    job, pods = Job(), [Pod(status={"phase": "Succeeded"})]
+
+    async def get(*identity):
+        assert identity == (Job, "web", "a")
+        return job
+
+    listed = SimpleNamespace(of_revision=lambda _: pods, all=list, terminating=list)
+    reporter = Reporter(None, SimpleNamespace(get=get), listed)
+    reporter.expect(prepare([document], "shop", lambda *_: None, {}), [])
+    for expected in ("starting", "completed"):
+        reporter.poll()
+        assert [status.state for status in reporter.statuses()] == [expected]
+        job.status.conditions.add(type="Complete", status="True")
 
 
 @pytest.mark.parametrize(
