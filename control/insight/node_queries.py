@@ -23,6 +23,7 @@ ROUNDS = 4
 """A result may lead to another query."""
 QUERIES_MAX = 800
 HOSTS_MAX = 50
+"""Each host gets a request, so an explanation in a large cluster asks only some."""
 
 
 class Kubelets(Protocol):

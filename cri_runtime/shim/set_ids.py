@@ -9,6 +9,7 @@ USER_CALLS = {"setuid": 1, "setreuid": 2, "setresuid": 3}
 GROUP_CALLS = {"setgid": 1, "setregid": 2, "setresgid": 3}
 """The number of arguments of each call."""
 UNCHANGED = 0xFFFFFFFF
+"""-1 as a uid_t. The kernel ignores the upper half of the register, which callers fill differently."""
 
 
 class Credentials:

@@ -18,6 +18,7 @@ from ctl.projects.compose.progress import details_hidden, report_progress, warn
 from ctl.projects.watch.loop import Loop, Overlays
 
 SECOND_DIGIT_S = 1.0
+"""Keys act without Enter, so only the pause tells service 12 from service 1 and then service 2."""
 KEYS = """\
   NUMBER, Tab  select a service, and show only its log, with the earlier lines
   a            select all services

@@ -159,6 +159,7 @@ class Reporter:
         is_complete = any(pod.status.phase == "Succeeded" or (may_complete and _has_completed(pod)) for pod in pods)
         if is_complete and workload.is_parallel_job and not state.is_complete:
             is_complete = self._has_job_completed(workload.key)
+        # Once it is ready, an autoscaler or the user may scale it below the replicas of its manifest.
         is_running = not unready and (state.is_ready or len(pods) >= workload.replicas)
         if workload.key.kind == "Deployment" and not state.is_ready and any(map(_is_ready, self._old_pods(workload))):
             is_running = False  # the old code still gets requests
@@ -183,7 +184,7 @@ class Reporter:
             return
         state.next_check = now + CHECK_S
         key, api_version = workload.key, workload.api_version
-        if unready:
+        if unready:  # always the same pod, or one problem would be reported for each replica in turn
             key, api_version = Key("Pod", key.namespace, min(pod.metadata.name for pod in failed or unready)), "v1"
         reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
         with suppress(errors.NotFound):

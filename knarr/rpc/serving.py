@@ -57,6 +57,7 @@ CHANNEL_OPTIONS: list[tuple[str, Any]] = [
 ]
 
 UNIX_PING_INTERVAL_S = 310
+"""Just above the five minutes that gRPC servers in Go require between pings."""
 UNIX_SOCKET_OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.default_authority", "localhost"),
     ("grpc.keepalive_time_ms", UNIX_PING_INTERVAL_S * 1000),

@@ -20,6 +20,7 @@ from knarr.rpc.tls import default_context
 SERVICES, SLICES = by_name("services"), by_name("endpointslices")
 SERVICE_LABEL = "kubernetes.io/service-name"
 CAS_TRIED_MAX = 8
+"""Each costs a TLS handshake, and a bundle may hold all public CAs."""
 CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
 
 

@@ -24,6 +24,7 @@ from protos.k8s.core_v1_pb2 import Secret
 
 RELEASE_NAME, RELEASE_NAMESPACE = "meta.helm.sh/release-name", "meta.helm.sh/release-namespace"
 HISTORY_MAX = 10
+"""The default of ``helm upgrade --history-max``."""
 
 Record = dict[str, Any]
 """A revision as JSON, with ``manifest``, ``hooks``, ``chart``, ``config`` and ``info``."""

@@ -42,6 +42,7 @@ from knarr.rpc.blocking_client import run_blocking
 GRACE_S = 10.0
 """How long helm may continue after a new change. It is then interrupted, because the change may fix a stuck hook."""
 WEBHOOK_RETRY_S = 3.0
+"""A webhook that is deployed with the application rejects helm's requests until its pod is ready."""
 
 
 @dataclass

@@ -28,6 +28,7 @@ from ctl.projects.watch.images import Image, Images, draft_name
 from knarr.containers.image_names import repository_of
 
 PARALLEL_MAX = 4
+"""A change of shared code outdates every image, and their builds would compete for the host's memory and CPUs."""
 LOG_LINES = 400
 OUTPUT_LINES = 40
 """How much of the output of a failed build is shown, if builds are quiet."""
