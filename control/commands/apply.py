@@ -48,7 +48,7 @@ async def apply_one(
     try:
         live = await client.get(type(obj), name, namespace=namespace)
     except errors.NotFound:
-        await run(set_last_applied, obj, manifest.document)
+        obj.metadata.annotations[LAST_APPLIED] = await run(_annotation_of, obj, manifest.document)
         obj.metadata.ClearField("resourceVersion")
         return (obj if mode == "client" else await client.create(obj, dry_run=mode == "server")), "created"
     patch, patch_type = await run(create_patch, manifest, live, overwrite)
@@ -96,7 +96,11 @@ def create_patch(manifest: Manifest, live: ApiObject, overwrite: bool = True) ->
 
 def set_last_applied(obj: ApiObject, document: dict[str, Any] | None = None) -> None:
     """Record the manifest in a new object, as if it had been applied. A generated object has no ``document``."""
-    obj.metadata.annotations[LAST_APPLIED] = applied_text(configuration_of(obj, document or to_json(obj)))
+    obj.metadata.annotations[LAST_APPLIED] = _annotation_of(obj, document)
+
+
+def _annotation_of(obj: ApiObject, document: dict[str, Any] | None) -> str:
+    return applied_text(configuration_of(obj, document or to_json(obj)))
 
 
 def configuration_of(obj: ApiObject, document: dict[str, Any]) -> dict[str, Any]:

@@ -88,7 +88,7 @@ async def test_a_deletion_applies_to_the_current_object_despite_a_stale_cache(ad
         with pytest.raises(errors.NotFound):
             await other.delete(core.ConfigMap, "a", namespace="default")
         current = await one.create(config("a"))
-        with pytest.raises(errors.Conflict, match="UID in precondition"):
+        with pytest.raises(errors.Conflict, match="the UID in the precondition"):
             await other.delete(core.ConfigMap, "a", namespace="default", uid=former.metadata.uid)
         await other.delete(core.ConfigMap, "a", namespace="default", uid=current.metadata.uid)
 
