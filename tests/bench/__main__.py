@@ -60,6 +60,7 @@ def main() -> None:
         parser.error(f"{options.against} is not a commit of this clone; 'git fetch --unshallow' gets older ones")
     signal.signal(signal.SIGTERM, _unwind)
     signal.signal(signal.SIGALRM, _time_out)
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it, and so would its ctl dev
     print(f"{machine()} The load average is {os.getloadavg()[0]:.1f}.")
     compile_sources()
     missing = []

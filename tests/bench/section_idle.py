@@ -107,6 +107,7 @@ def add_images(cluster: RootlessCluster) -> None:
 
 def use(cluster: RootlessCluster) -> None:
     """Run everyday commands, which leave the same number of pods and containers running."""
+    old_pods = cluster.ctl("get", "pods", "-o", "name").split()
     cluster.ctl("rollout", "restart", "deployment/web")
     cluster.ctl("rollout", "status", "deployment/web")
     cluster.ctl("create", "job", "once", f"--image={REFERENCE}", "--", "true")
@@ -117,6 +118,8 @@ def use(cluster: RootlessCluster) -> None:
     cluster.ctl("why", check=False)
     for _ in range(5):
         cluster.ctl("container", "run", "--rm", REFERENCE, "true")
+    # Otherwise their grace period would end during the measurement.
+    cluster.ctl("delete", *old_pods, "--grace-period=1", "--ignore-not-found")
 
 
 @contextmanager
