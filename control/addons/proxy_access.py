@@ -83,6 +83,7 @@ class ProxyAccessController(Controller):
         await self._write(role, "rules")
 
     async def _sync_namespace(self, namespace: str) -> None:
+        # A rule without resourceNames would allow all Secrets, so the role is deleted instead of emptied.
         if not (secrets := self._secrets.get(namespace)):
             for kind in (RoleBinding, Role):
                 if self.env.informer(kind).get(f"{namespace}/{PROXY_ON_DEMAND}"):

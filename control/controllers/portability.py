@@ -42,6 +42,7 @@ class PortabilityController(Controller):
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if new is None or not new.spec.nodeName:
             return
+        # A binding adds the condition PodScheduled, so a pod without conditions was created with its nodeName.
         if old is None and not new.status.conditions:
             self._preassigned.add(meta.key(new))
         if old is None or not old.spec.nodeName or old.metadata.labels != new.metadata.labels:
@@ -81,6 +82,7 @@ class PortabilityController(Controller):
             if portability.user_without_volume_access(pod):
                 yield Leniency.VOLUME_OWNER, subject
             is_shared = sum(map(is_active, self.pods.by_index("used claims", key))) > 1
+            # Pod affinity is one of the remedies that the event suggests, so any such rule silences it.
             is_colocated = pod.spec.affinity.HasField("podAffinity")
             if is_shared and not is_colocated and list(claim.spec.accessModes) == ["ReadWriteOnce"]:
                 yield Leniency.SHARED_VOLUME, subject

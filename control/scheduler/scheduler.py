@@ -133,6 +133,7 @@ class Scheduler:
         record = replace(bare, storage=self.binder.storage(pod), neighbors=neighbors, claimed=claimed)
         seen = self.preemptor.with_reservations(record, nodes)
         decision = decide(pod, record, seen, self._first)
+        # A search may stop before the last node. The next one continues there, so that all nodes get pods.
         self._first = (self._first + decision.evaluated) % max(len(nodes), 1)
         self.metrics.record_decision(decision.node is not None, time.perf_counter() - started_at)
         if decision.node is None:
@@ -142,6 +143,7 @@ class Scheduler:
             if claimed is not None and claimed.allocated:
                 start_task(tasks, self._deallocate(pod, claimed), name=f"devices-{record.key}")
             return
+        # The binding runs in the background, and the next pod must not be given the same resources meanwhile.
         self.cache.assume(replace(bare, node=decision.node))
         self.binder.assume(pod, record.storage, decision.node)
         if claimed is not None:

@@ -49,9 +49,11 @@ def _mount_privately(layout: ContainerLayout, binds: Sequence[Bind], writable: b
         else:
             mount_layers([layout.upper_dir, *layout.lower_dirs], "", str(scratch / "root"))
         with (
+            # The thread exits before the caller uses the tree. This descriptor keeps its mounts alive.
             Held(os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)),
             Held(os.open(scratch / "root", _DIRECTORY)) as root,
         ):
+            # Outer mounts come first, because they would hide those below them.
             for bind in sorted(binds, key=lambda bind: bind[1].count("/")):
                 _bind(root, *bind)
             if not writable:

@@ -109,6 +109,7 @@ class IdEmulator:
         tracee = self._tracees.get(call.tid)
         if after != before and not (tracee and tracee.calls_left):
             return self._start_following(call, before)
+        # PR_SET_KEEPCAPS needs no mapped ID, so the kernel can run it. It would refuse the other calls.
         if name == "prctl":
             call.execute()
         else:
@@ -160,6 +161,7 @@ class IdEmulator:
 
     def _resume(self, tid: int, number: int, event: int) -> None:
         if event == ptrace.EVENT_EXEC:
+            # A thread that executes a program takes the ID of its process. The event has its former ID.
             self._tracees[tid] = self._tracees.pop(ptrace.event_message(tid)).after_exec(tid)
         tracee = self._tracees[tid]
         if event in ptrace.EVENTS_OF_CHILDREN:
@@ -168,10 +170,12 @@ class IdEmulator:
             if child in self._early_stops:
                 self.on_status(child, self._early_stops.pop(child))
         if event == ptrace.EVENT_STOP and number in STOP_SIGNALS:
+            # CONT would undo the stop signal. With LISTEN, the thread stays stopped until it gets SIGCONT.
             ptrace.request(ptrace.LISTEN, tid)
         elif number == ptrace.SYSCALL_STOP and not tracee.on_syscall_stop():
             del self._tracees[tid]
             ptrace.request(ptrace.DETACH, tid)
         else:
+            # The SIGTRAP of these stops comes from ptrace(2). Any other signal is lost unless it is passed on.
             pending_signal = 0 if event or number == ptrace.SYSCALL_STOP else number
             ptrace.request(ptrace.SYSCALL if tracee.calls_left else ptrace.CONT, tid, pending_signal)

@@ -33,6 +33,7 @@ class Tracee:
     def after_exec(self, tid: int) -> "Tracee":
         """The thread at the start of its new program, where it has the ID of its process."""
         tracee = Tracee(tid, self.emulated.after_exec(), self.actual)
+        # A thread that has left root gets a new limit: it has no other threads now, so it can be switched.
         if not tracee.emulated.has_left_root:
             tracee.calls_left = self.calls_left
         return tracee
@@ -44,6 +45,7 @@ class Tracee:
     def _follow(self) -> Generator[bool, None, None]:
         """Yield until the next stop, as long as the IDs differ."""
         entry = None
+        # Another architecture, such as that of a 32-bit program, numbers its calls differently.
         while (stop := ptrace.SyscallStop(self._tid)).architecture == ptrace.ARCHITECTURE:
             if not stop.is_entry:
                 # Only after a call that has returned to its caller is the previous instruction one that makes a call.

@@ -358,6 +358,7 @@ def purge_state(layout: Layout) -> list[str]:
             f"no cluster was ever up in {layout.state_dir}, but it is not empty: nothing was removed; "
             "is this the right --state-dir (or KNARR_STATE_DIR)?"
         )
+    # A mount may lead to data that is not the cluster's, such as a hostPath volume or an NFS export.
     if points := cleanup.mounts_below(layout):
         raise Leftovers([f"mount {point}" for point in points])
     if layout.settings in entries:

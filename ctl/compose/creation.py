@@ -95,6 +95,7 @@ class Creation:
         if not project.services:
             fail("no service selected: name one, or activate a profile with --profile")
         for name, _, number in (text.partition("=") for text in self.scales):
+            # With --no-deps, a dependency is still a valid name, although it is not started.
             services = project.services if name in project.services else whole.choose(self.names).services
             if name not in services or not number.isdecimal():
                 fail(f"cannot scale {name}={number}: expected SERVICE=NUMBER, with one of {', '.join(services)}")

@@ -135,8 +135,10 @@ def run(
     changes = {"user": flags["user"], "working_dir": flags["workdir"], "tty": tty, "stdin_open": flags["interactive"]}
     changes |= {"environment": parse_env(flags["variables"], (), project.variables), "labels": [*flags["labels"]]}
     changes |= {"volumes": [*flags["volumes"]], "ports": [*flags["publish"]], "restart": "no"}
+    # The service's command was meant for its own entrypoint, so another entrypoint does not get it.
     changes |= {"entrypoint": flags["entrypoint"], "command": []} if flags["entrypoint"] is not None else {}
     changes |= {"command": [*command]} if command else {}
+    # The service's own container may be running, and would already have the published ports.
     resets = [("deploy", "restart_policy"), *([] if flags["service_ports"] else [("ports",)])]
     try:
         for option in (option for text in flags["volumes"] for option in unknown_mount_options(text)):

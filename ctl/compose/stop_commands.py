@@ -58,6 +58,7 @@ def down(
     for network in client.list_networks(filters=filters):
         if _is_owned(project, "networks", network["Name"]):
             remove_resource(client, "network", network["Name"])
+    # Without the files, it is not known which volumes belong to the named services, so all are kept.
     if volumes and (project or not names):
         for volume in client.list_volumes(filters=filters):
             if _is_owned(project, "volumes", volume["Name"]):

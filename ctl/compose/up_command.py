@@ -18,6 +18,7 @@ from ctl.projects.engine.logs import Logs
 from ctl.projects.engine.up import Up
 
 INTERRUPTED = 130
+"""Shells report a command that SIGINT has stopped as 128 plus the number of that signal."""
 
 
 @compose_command("up")
@@ -88,6 +89,7 @@ def up(
     def aborts(service: str, code: int) -> bool:
         if code or aborts_on_failure:
             return bool(code and (aborts_on_exit or aborts_on_failure or exit_code_from))
+        # Other services wait for a job, such as a migration, to succeed. Its success must not stop them.
         return service == exit_code_from or bool((aborts_on_exit or exit_code_from) and not project.is_job(service))
 
     candidates = project.services if attach_dependencies else creation.names or project.services
@@ -151,6 +153,7 @@ def _up_and_watch(session: Session, logs: Logs, creation: Creation) -> int:
     from ctl.compose.watch import watch_target
     from ctl.projects.watch.loop import Loop
 
+    # The loop does not know these flags, so they take effect once, before it starts.
     if any((creation.pull, creation.remove_orphans, creation.yes, *creation.forcing_flags.values())):
         creation.create(session, creation.select(session))
     target = watch_target(session, partial(creation.select, session), logs, creation.timeout)

@@ -180,6 +180,7 @@ def _render(
             )
             fail(f"{config.modules[-1].file} deploys nothing: list your manifests in it.{others}")
     except CtlError as err:
+        # A dry run skips the hooks, which may generate the very files that are missing.
         if run_hooks or not pipeline.hooks_of("before render"):
             raise
         warn(f"the objects are not known without the hooks before render: {err}")

@@ -116,6 +116,7 @@ def dev(
         refuse_with("--dry-run", {"--down": down, "--exec": exec_service})
         return _print_plan(context, selection, run_on or "", as_json=bool(output))
     _require_local_cluster(context)
+    # SIGTERM needs the same cleanup as Ctrl-C. The dashboard's key q sends it too.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     client = context.client(blocking=True)
     try:
@@ -165,6 +166,7 @@ def _take_down(
     was_on_pods = place != ENGINE and run_blocking(objects.delete_all(with_claims, uninstall_releases))
     if not was_on_engine and not was_on_pods:
         report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
+    # Pods and the engine share one image store, so the users in both places count, whatever --run-on is.
     used = run_blocking(objects.images_in_use()) | (engine.images_in_use() if engine else set())
     Images(context).remove_pinned(used, image_owner(objects.project))
 

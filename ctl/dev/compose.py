@@ -99,6 +99,7 @@ class ComposeDeployment:
         """Whether a wait is over, or a mounted file was replaced. False while a newer application is not deployed."""
         if application is not self._placed:
             return False
+        # A missing file has the inode 0. It does not count, because a new pod would have no file to mount.
         is_replaced = any(file_inode(path) not in (0, inode) for path, inode in self._inodes.items())
         self._is_due = self._is_due or is_replaced or (bool(self._waiting) and self._find_waiting() != self._waiting)
         return self._is_due or self._volumes.needs_apply()

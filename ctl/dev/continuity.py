@@ -81,6 +81,7 @@ def hidden_copies(workload: Data, image: Data) -> list[str]:
 def _copy_targets(image: Data) -> Iterator[str]:
     directory = "/"
     for step in image.get("history") or ():
+        # Docker's classic builder records an instruction with this prefix, and BuildKit with this suffix.
         words = step.get("created_by", "").removeprefix("/bin/sh -c #(nop)").removesuffix("# buildkit").split() or [""]
         path = posixpath.normpath(posixpath.join(directory, words[-1].strip('"]')))
         if words[0] == "WORKDIR":

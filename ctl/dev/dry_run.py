@@ -57,6 +57,7 @@ def _any_custom_kind() -> Iterator[None]:
         kind, _, group = name.partition(".")
         if "." in group and all(group != known.group for known in KINDS):
             warn(f"{kind} of {group} is not a built-in kind: install its CustomResourceDefinition before you deploy")
+            # The lookup names no version, and there is no cluster to ask, so all usual versions are defined.
             types = ({"api_version": f"{group}/{version}", "kind": kind} for version in _VERSIONS)
             resources = (Resource(type=item, plural=f"{kind.lower()}s", namespaced=True) for item in types)
             definitions = (item for resource in resources for item in synthesize_definitions([resource], ()))

@@ -35,6 +35,7 @@ PART_OF = "app.kubernetes.io/part-of"
 def find_engine(context: Context, origin: Origin) -> Resources | None:
     """The project's resources on the engine. None if that stores nothing, so that it need not start."""
     directories = (context.layout.state_dir / name for name in ("containers", "volumes", "networks"))
+    # 'ctl up' creates these directories, so only their entries show that the engine was used.
     is_used = any(directory.is_dir() and any(directory.iterdir()) for directory in directories)
     return Resources(connect(context), origin) if is_used else None
 

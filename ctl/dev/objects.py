@@ -168,6 +168,7 @@ class Objects:
             if live := await self._find(self._applied[key][0], key):
                 await self.delete_if_owned(live, with_claims=False)
                 if key.kind == "Service" and self.owns(live) and RESOURCE_POLICY not in live.metadata.annotations:
+                    # A Service keeps its node port and its address until it is gone, and a new one may need them.
                     await self._wait_until_gone(live, key)
             del self._applied[key]
         for key, (document, live) in pending.items():
@@ -257,6 +258,7 @@ class Objects:
         ``uninstall`` gets them first, to remove the Helm releases among them.
         """
         found = await self.own_objects()
+        # The claims are labeled first, because only their StatefulSet shows that they belong to the project.
         if stateful_sets := [obj for obj in found if isinstance(obj, StatefulSet)]:
             for stateful_set in stateful_sets:
                 await self._mark_claims(stateful_set)
@@ -344,6 +346,7 @@ class Objects:
 
     async def _apply_one(self, document: Data, live: Any) -> None:
         key, manifest = key_of(document), self._manifest(document, live)
+        # A failed request may still have created the object. Without a document, it is applied again or deleted.
         self._applied[key] = type(manifest.obj), None
         is_replaced = live is not None and self._is_recreated(live, manifest.obj)
         if is_replaced:

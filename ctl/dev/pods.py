@@ -64,6 +64,7 @@ class Pods:
 
     def terminating(self) -> list[Pod]:
         """The pods that are being deleted, and whose grace period is not long over."""
+        # A pod that is stuck in its deletion must not excuse the missing start of its successor forever.
         return [pod for pod in self._pods.values() if time.time() < pod.metadata.deletionTimestamp.seconds + KILL_S]
 
     def of_revision(self, revision: str) -> list[Pod]:

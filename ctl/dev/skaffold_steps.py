@@ -92,6 +92,7 @@ class SkaffoldSteps(Extension):
     @contextmanager
     def building(self, name: str, image: str) -> Iterator[None]:
         """See ``Extension``."""
+        # Builds run in parallel. The first one runs the shared hooks, and the others must wait for them.
         with self._before_build:
             if "before build" in self._due:
                 self.run_hooks(self._pipeline, "before build")

@@ -86,6 +86,7 @@ def _endangered_object(
     previous = _try_load(plain, directory, release)
     found = {key: find_own(key, version) for key, version in keys_of(previous.documents if previous else ()).items()}
     existing = {key: annotations for key, annotations in found.items() if annotations is not None}
+    # If an earlier run has used skaffold.yaml, an object that it now lacks was removed on purpose.
     if not existing or any(SKAFFOLD in annotations for annotations in existing.values()):
         return ""
     current = _try_load(selection, directory, release)

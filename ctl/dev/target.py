@@ -313,6 +313,7 @@ class Cluster:
 
     def _replace_pods(self, name: str, overlay: Overlay, reason: str) -> None:
         report_progress(f"Restarting {name} with the current files" + (f": {reason}" if reason else ""))
+        # The image may stay the same, so only this count gives the pods a new revision.
         self._restarts[name] += 1
         if any(entry.needs_build for entry in overlay.entries.values()):
             raise NeedsRebuild(name, "files were deleted")

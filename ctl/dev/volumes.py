@@ -87,6 +87,7 @@ class ServiceVolumes:
         continuity.fill_volumes(service, workload, paths)
         if self._keeps_id:
             continuity.remove_seeder(workload)
+        # Keeping the address means stopping the old pod first. That only pays off if another service may use it.
         if len(project.services | project.inactive) > 1:
             continuity.keep_address(workload)
         if image and "build" in service and self._first_images.setdefault(name, image) != image:

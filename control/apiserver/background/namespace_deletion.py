@@ -123,7 +123,7 @@ async def _empty(registry: Registry, namespace: Namespace) -> None:
 
 
 async def _delete(registry: Registry, selection: Selection, remaining: RemainingContent) -> None:
-    """Delete the objects of one kind, and add to ``left`` those that are still there."""
+    """Delete the objects of one kind, and add to ``remaining`` those that are still there."""
     if not registry.feed.cache(selection.kind).count(selection.prefix):
         return
     try:

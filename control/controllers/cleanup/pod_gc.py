@@ -139,6 +139,7 @@ class PodGCController(Controller):
             failed: core.Pod = meta.copy_of(garbage.pod)
             failed.status.phase = "Failed"
             failed.metadata.ClearField("resourceVersion")
+            # A Job's podFailurePolicy can match this condition, so that a lost node does not use up its retries.
             if garbage.is_disruption:
                 message = "PodGC: node no longer exists"
                 meta.set_pod_condition(failed, "DisruptionTarget", "True", "DeletionByPodGC", message)

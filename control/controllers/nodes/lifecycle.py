@@ -248,6 +248,7 @@ class NodeController(Controller):
     async def _evict(self, pod: core.Pod, node: str) -> None:
         self.recorder.normal(pod, "TaintManagerEviction", f"Marking for deletion Pod {meta.key(pod)}")
         log.info("evicting pod", extra={"pod": meta.key(pod), "node": node})
+        # The condition comes before the deletion, because a Job applies its podFailurePolicy to a deleted pod.
         marked: core.Pod = meta.copy_of(pod)
         message = "Taint manager: deleting due to NoExecute taint"
         meta.set_pod_condition(marked, "DisruptionTarget", "True", "DeletionByTaintManager", message)

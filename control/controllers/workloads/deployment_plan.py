@@ -27,6 +27,7 @@ FORMER_REVISIONS_MAX = 2000
 """The length of that annotation above which its oldest numbers are dropped."""
 NOT_INHERITED = (REVISION, FORMER_REVISIONS, DESIRED, MAX_REPLICAS, "kubectl.kubernetes.io/last-applied-configuration")
 ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
+"""Kubernetes uses these characters. Without vowels, a hash is unlikely to spell a word."""
 HASH_LENGTH = 10
 FAILURE = "ReplicaFailure"
 DEADLINE_S = 600
@@ -193,6 +194,7 @@ def bounds(deployment: apps.Deployment) -> tuple[int, int, int]:
     max_unavailable = scaled_value(
         rolling.maxUnavailable if rolling.HasField("maxUnavailable") else DEFAULT_LIMIT, desired, math.floor
     )
+    # A percentage may round down to 0. With both limits at 0, the rollout could never take a step.
     if not surge and not max_unavailable:
         max_unavailable = 1
     return desired, surge, min(max_unavailable, desired)
@@ -221,6 +223,7 @@ def _resize(
     else:
         sizes = proportional_sizes(active, desired + surge if desired else 0)
     for rs, size in zip(active, sizes, strict=True):
+        # An unchanged size is written too: until its annotation is updated, the rollout does not continue.
         if size != rs.spec.replicas or _was_resized(rs, desired):
             yield rs, size
 

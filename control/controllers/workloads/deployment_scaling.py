@@ -23,6 +23,7 @@ def proportional_sizes(active: Sequence[apps.ReplicaSet], size: int) -> list[int
         if not remaining:
             break
         previous_size = number(active[index].metadata.annotations.get(MAX_REPLICAS, "")) or total
+        # Kubernetes rounds a half up, whereas round() would choose the even number.
         change = max(0, int(sizes[index] * size / previous_size + 0.5)) - sizes[index]
         change = min(change, remaining) if is_growing else max(change, remaining)
         sizes[index] += change

@@ -70,6 +70,7 @@ class StatefulSetController(RevisionedOwner):
             self.recorder.warning(owner, "ConflictingController", message)
         is_new_spec = owner.status.observedGeneration != owner.metadata.generation
         limit = owner.spec.updateStrategy.rollingUpdate.maxUnavailable
+        # A limit of 1 needs no warning, because Kubernetes replaces one pod at a time without the field.
         if is_new_spec and (limit.strVal or limit.intVal > 1):
             self.recorder.not_portable(owner, Leniency.MAX_UNAVAILABLE, "spec.updateStrategy")
         await self.change(owner, actions.create, actions.delete)

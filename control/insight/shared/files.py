@@ -192,6 +192,7 @@ def _read_only(subject: Subject, log: Sequence[str]) -> Finding | None:
     for line in matching(log, "read-only file system"):
         path = (ABSOLUTE_PATH.findall(line) or [subject.spec.workingDir or "its files"])[-1]
         mount = subject.mount_of(path)
+        # /sys and parts of /proc are read-only even if the root filesystem is writable.
         if mount is None and _read_only_root(subject) and not path.startswith(("/proc", "/sys")):
             return f"it cannot write {path}, because {_read_only_root(subject)}", [subject.edit(scratch)]
         if mount is not None and mount.is_read_only:

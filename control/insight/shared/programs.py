@@ -31,6 +31,7 @@ def doubtful_command(subject: Subject) -> Iterator[Finding]:
     """The words of a command that were meant for a shell, and that no shell interprets."""
     spec = subject.spec
     words, script = [*spec.command, *spec.args], shell_script(spec)
+    # The other items become $0, $1 and so on, so a script that uses these means to have them.
     if len(script) > 1 and not re.search(r"\$\{?[0-9@*]", script[0]):
         step = subject.edit("write the whole script as one item of the list")
         yield f"the shell runs only the first item after -c, and ignores the other {len(script) - 1}", [step]

@@ -11,6 +11,7 @@ from protos.k8s.core_v1_pb2 import ConfigMap
 
 async def is_built_by_test(client: Client, image: str) -> bool:
     """Whether the list has this image."""
+    # Only knarr's API server speaks gRPC, and there the admission policy has already changed the pod.
     if not client.is_http:
         return False
     try:

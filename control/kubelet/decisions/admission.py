@@ -84,6 +84,7 @@ def _shortage(pod: core.Pod, node: NodeInfo, allocatable: Mapping[str, str]) -> 
 
 def resize_refusal(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> PendingResize | None:
     """Why the node cannot allocate the resources in a running pod's spec now, or None."""
+    # If the pod would not fit on an empty node, it is pointless to wait for other pods to leave.
     if (refusal := rejection(pod, (), allocatable)) is not None:
         return PendingResize("Infeasible", refusal.message)
     refusal = rejection(pod, others, allocatable)

@@ -276,6 +276,7 @@ class NodeReporter:
             try:
                 await self._report()
                 if not self._runtime_cidr and (age_s := self.now() - self._registered_at) < HEARTBEAT_S:
+                    # The first pod waits for the CIDR. The pause grows, because a cluster may never allocate one.
                     wait_s = min(max(age_s / 2, POD_CIDR_POLL_S), RETRY_S)
             except errors.ApiError as err:
                 log.info("cannot report node status", extra={"node": self.identity.name, "cause": err.message})
@@ -295,6 +296,7 @@ class NodeReporter:
         await self._update_runtime_cidr(self.node.spec.podCIDR)
         await self._list_images()
         now, health = self.now(), await self._health()
+        # A negative age means that the clock was set back, which must not postpone the report.
         due = not 0 <= now - self._reported_at < STATUS_EVERY_S
         changed = self._changed_node(self.node, health, now)
         # Kubernetes drops the fields that its version lacks, so compare with what was sent, if that is still stored.

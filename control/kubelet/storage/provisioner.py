@@ -124,6 +124,7 @@ class Provisioner:
         volume = self.volumes.get(name)
         if volume is None or not self._is_reclaimable(volume):
             return
+        # The object is deleted last, because after a crash it is the only record that the directory must go.
         await self._remove_storage(self.root / name)
         try:
             await self.client.delete(core.PersistentVolume, name)

@@ -70,6 +70,7 @@ class History:
     async def read(cls, client: Client, namespace: str, name: str) -> "History":
         """Read the history of a release, which need not exist."""
         found = (await client.list(Secret, namespace, f"owner=helm,name={name}")).items
+        # The server lists them by name, which puts revision 10 before revision 2.
         return cls(client, namespace, name, sorted(found, key=lambda item: int(item.metadata.labels["version"])))
 
     @property

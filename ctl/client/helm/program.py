@@ -34,9 +34,11 @@ class Helm:
     def __init__(self, args: Sequence[str], kubeconfig: Path) -> None:
         if not shutil.which("helm"):
             raise HelmError(f"helm was not found: {INSTALL_HINT}")
+        # HELM_DRIVER could move the revisions out of the Secrets in which history.py reads and repairs them.
         ignored = ("HELM_KUBE", "HELM_DRIVER", "HELM_DEBUG")
         environment = {name: value for name, value in os.environ.items() if not name.startswith(ignored)}
         with ExitStack() as stack:
+            # Nothing reads the output until helm exits, so a full pipe would block it.
             self._stdout = stack.enter_context(tempfile.TemporaryFile())
             self._stderr = stack.enter_context(tempfile.TemporaryFile())
             process = subprocess.Popen(
@@ -45,6 +47,7 @@ class Helm:
                 stdin=subprocess.PIPE,
                 stdout=self._stdout,
                 stderr=self._stderr,
+                # _WITH_PARENT kills its whole process group, which must not be that of ctl.
                 start_new_session=True,
             )
             self._process = stack.enter_context(process)

@@ -97,6 +97,7 @@ def find_candidates(root: Path) -> list[Candidate]:
     """All candidates, the best first."""
     files = [path for path in project_files(root) if path.suffix.lower() in (".yaml", ".yml")]
     charts = {path.parent for path in files if path.name == CHART_FILE}
+    # The templates of a chart look like manifests, but cannot be applied without helm.
     files = [path for path in files if charts.isdisjoint(path.parents)]
     kustomizations = {path.parent: peek_mapping(path) for path in files if path.name in KUSTOMIZATIONS}
     found = [
@@ -120,6 +121,7 @@ def find_candidates(root: Path) -> list[Candidate]:
 def clear_choice(candidates: Sequence[Candidate]) -> Candidate | None:
     """The first of ``find_candidates``, unless the choice is ambiguous. Pure."""
     best = [item for item in candidates if item.is_eligible and item.rank == candidates[0].rank]
+    # A directory that may be one service of several is not chosen, because it would run without the others.
     parts = {path for item in candidates if item.is_combined and item not in best for path in item.paths}
     return best[0] if len(best) == 1 and parts.isdisjoint(best[0].paths) else None
 
@@ -141,6 +143,7 @@ def _combine_services(candidates: Sequence[Candidate], root: Path) -> Iterator[C
         paths = [path for path in paths if _DEPLOYMENT.fullmatch(path.name) and not _has_word(path, _OTHER_PURPOSE)]
         names = [name for path in paths for file in (root / path).glob("*.y*ml") for name in _workload_names(file)]
         built = {path.parent for path in paths if find_dockerfile(root / path.parent, None).is_file()}
+        # Workloads with the same name would overwrite each other, so their directories must be alternatives.
         if len(built) > 1 and len(names) == len({*names}):
             doubt = "" if (root / ".git").exists() else "if these are one application"
             yield Candidate(kind, tuple(paths), doubt, is_combined=True)

@@ -126,6 +126,7 @@ def _match_names(
         for path in unused
         if image not in found and (rest := _rest_of_name(image, _name_of(path))) is not None
     ]
+    # What several images have in common, as me/shop-api and me/shop-web do, is likely the project's name.
     shared = Counter(rest for _, rest in {(repository(image), rest) for image, _, rest in similar})
     for image in dict.fromkeys(image for image, _, _ in similar):
         # metrics-server is not built by server/Dockerfile, so a part of the name needs more evidence.

@@ -112,4 +112,5 @@ def _may_be_object(document: object) -> bool:
     version = str(document.get("apiVersion"))
     if _TOOL_VERSION.fullmatch(version) or (version, document.get("kind")) == ("v1", "Config"):
         return False
+    # Two keys suffice, so that a manifest with a misspelled apiVersion or kind is reported instead of skipped.
     return len(document.keys() & _OBJECT_KEYS) >= min(2, len(document) or 1)

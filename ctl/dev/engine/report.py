@@ -32,10 +32,12 @@ _WORST_FIRST: tuple[State, ...] = ("failed", "starting", "ready", "completed")
 def state_of(container: Inspected) -> State:
     """The state of a container that has been started. Pure."""
     state, health, restarts = container.state, _health(container), container.details["RestartCount"]
+    # A container that publishes a port is a server, for which even the exit code 0 is a failure.
     if state["Status"] == "exited" and not state["ExitCode"] and not container.published:
         return "completed"
     if not container.is_running or health == "unhealthy":
         return "failed"
+    # A crash-looping container runs for a moment after each restart, and must not be called ready then.
     if health == "starting" or (restarts and container.uptime_s < STABLE_S):
         return "starting"
     if not container.published or container.sockets is None:
@@ -50,6 +52,7 @@ def _health(container: Inspected) -> str:
 
 
 def _listens(container: Inspected, port: int) -> bool:
+    # A published port leads to the container's own address, so it cannot reach a listener on loopback.
     public = (number for address, number in container.sockets or () if not re.match(r"127\.|::1$", address))
     return container.uptime_s >= FIRST_RUN_S if container.sockets is None else port in public
 

@@ -71,6 +71,7 @@ class Resources:
     def name_for(self, project: Project) -> str:
         """The Compose project's name. The names of its volumes depend on it, so it does not change while any exist."""
         existing = [*(item.labels for item in self.containers()), *(item["Labels"] for item in self._volumes())]
+        # The engine has no namespaces, so only the name keeps the copies of a project apart.
         suffix = "" if self._origin.namespace == "default" else f"-{self._origin.namespace}"
         return str(existing[0][labels.PROJECT]) if existing else project.name + suffix
 
@@ -100,6 +101,7 @@ class Resources:
             name = volume["name"]
             if name not in existing or volume.get("external") or self.owns(existing[name]):
                 continue
+            # A volume with an explicit name may be shared on purpose. A default name only means equal project names.
             if ORIGIN in existing[name] and name == f"{project.name}_{key}":
                 fail(f"the volume {name} belongs to 'ctl dev' in {directory_of(existing[name][ORIGIN])}: {remedy}")
             notes.append(f"Using the existing volume {name}, which 'ctl dev --down --volumes' will not delete.")

@@ -139,6 +139,7 @@ class Engine(Containers):
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
         """See ``Target``."""
+        # A thread may be replacing the container that would get the files. A pull changes no container.
         if (step := self._steps.get(name)) and not step.is_pull:
             step.join()
         if name in self._pending or name in self._failed:  # it gets the files when it starts
@@ -251,6 +252,7 @@ class Engine(Containers):
         del self._pending[name]
         self._inodes[name] = _mounted_inodes(project.services[name])
         self._early[name] = self._late - {name}
+        # The thread gets a copy of the overlay, because the loop goes on changing it.
         steps, files = LabeledUp(self._resources, project, self._loop.pinned), Overlay(dict(overlay.entries))
         self._steps[name] = _Step(partial(self._start, name, steps, files, name in self._restarts), self._loop.wake)
         self._restarts.discard(name)

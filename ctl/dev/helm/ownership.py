@@ -126,6 +126,7 @@ async def disown(history: History, revision: Secret, is_spared: Callable[[Key], 
 
 async def uninstall(client: Client, kubeconfig: Path, found: Sequence[Any]) -> None:
     """Uninstall the releases among a project's objects. The caller deletes what is left, also after a failure."""
+    # The newest release goes first, because its delete hooks may need one that was installed before it.
     revisions = sorted(filter(is_revision, found), key=lambda obj: -obj.metadata.creationTimestamp.seconds)
     for namespace, name in dict.fromkeys(map(release_of, revisions)):
         history = await History.read(client, namespace, name)

@@ -54,6 +54,7 @@ def objects_of(record: Record) -> list[Data]:
 
 def write_chart(directory: Path, record: Record, documents: Sequence[Data]) -> None:
     """Write a chart that renders exactly ``documents``, with the metadata, values and notes of ``record``."""
+    # The objects of subcharts are already rendered, and helm would fail for a dependency that is not in charts/.
     metadata = {key: value for key, value in record["chart"]["metadata"].items() if key != "dependencies"}
     files = {
         "values.yaml": to_yaml(record.get("config") or {}),
@@ -62,6 +63,7 @@ def write_chart(directory: Path, record: Record, documents: Sequence[Data]) -> N
         "chart/templates/NOTES.txt": _literal(record["info"].get("notes", "")),
     }
     for number, document in enumerate(documents):
+        # helm sorts templates by name, so the zeros keep the objects of one kind in their order.
         files[f"chart/templates/{number:04}.yaml"] = _literal(to_yaml(document))
     (directory / "chart/templates").mkdir(parents=True)
     for name, text in files.items():
@@ -77,6 +79,7 @@ def deploy_arguments(directory: Path, release: Release, project: str, is_upgrade
 
 
 def _command(is_upgrade: bool) -> list[str]:
+    # An upgrade without values would reuse the previous ones, so removing the last --set would have no effect.
     command = ["upgrade", "--reset-values", f"--history-max={HISTORY_MAX}"] if is_upgrade else ["install"]
     # Server-side apply would conflict with 'kubectl scale', and never remove a field from an adopted object.
     return [*command, "--server-side=false"] if helm_version() >= (4, 0) else command

@@ -71,6 +71,7 @@ async def prepare_revision(client: Client, objects: Objects, request: Request, e
     for failed in history.failed:
         attempted |= _attempted(record_of(failed), is_upgrade)
     await objects.make_way([item for item in documents if not hook_events(item)], deployed, attempted)
+    # helm deletes what a revision lacks, so the skipped objects are repeated in their earlier form.
     documents += [item for key, item in (deployed | attempted).items() if key in request.skipped]
     if history.deployed:
         removed = deployed.keys() - {*map(key_of, documents)}

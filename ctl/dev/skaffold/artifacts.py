@@ -99,6 +99,7 @@ def _required_services(artifact: Artifact, artifacts: dict[str, Artifact], chain
         base = services.get(repository(item["image"])) or fail(f"{where}: add that to build.artifacts")
         if base in chain:
             fail(f"{where}, which makes a cycle: remove one of the requirements")
+        # This call only looks for a cycle. Each build gets arguments just for its direct requirements.
         _required_services(artifacts[base], artifacts, [*chain, base])
         required.append((base, item.get("alias") or item["image"]))
     return required

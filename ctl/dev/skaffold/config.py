@@ -200,6 +200,7 @@ class _Reader:
 
     def _read_module(self, file: Path, directory: Path, document: Data, active: set[str], is_used: bool) -> None:
         where = f"{relpath(file)}:"
+        # These findings are discarded: the module may not be selected, and --image may replace its builders.
         data = check(document, CONFIG, where, Findings())
         for index, artifact in enumerate(data.get("build", {}).get("artifacts", ())):
             for builder in BUILDERS if {artifact["image"], base_name(artifact["image"])} & {*self.overridden} else ():

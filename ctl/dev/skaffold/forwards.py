@@ -59,6 +59,7 @@ class Forwarder:
 async def _listen(client: Client, forward: Forward, reserved: Collection[int]) -> asyncio.Server:
     """Take the requested port, else one of the next, else any."""
     following = range(forward.local_port + 1, min(forward.local_port + PORTS_TRIED, 65536))
+    # A fallback must not take the port that a later forward has requested.
     for port in (forward.local_port, *(port for port in following if port not in reserved), 0):
         try:
             return await asyncio.start_server(partial(_serve, client, forward), forward.address, port)

@@ -96,4 +96,5 @@ def _forward(item: Data, module: Module, config: Config) -> Forward:
         fail(f"{where} needs ports between 1 and 65535")
     address = item.get("address", "").replace("localhost", "") or "127.0.0.1"
     namespace = config.expand(item.get("namespace", ""))
+    # A port below 1024 is not the default for the local one, because listening on it usually needs root.
     return Forward(f"{kind}/{name}", namespace, port, address, int(local) or (number if number >= 1024 else 0))

@@ -47,6 +47,7 @@ def apply_profile(config: Data, profile: Data, where: str) -> Data:
 
 
 def _overlay(base: Data, changes: Data) -> Data:
+    # These keys exclude each other, so a profile that sets one of them removes the others.
     replaced = _BUILD_ENVIRONMENTS if changes.keys() & _BUILD_ENVIRONMENTS else ()
     result = {key: value for key, value in base.items() if key not in replaced}
     for key, value in changes.items():

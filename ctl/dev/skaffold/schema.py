@@ -213,6 +213,7 @@ def _check_mapping(value: dict[str, Any], schema: dict[str, Any], where: str, fi
             remedy = f"did you mean {similar[0]}?" if similar else "remove it, or update the file with 'skaffold fix'"
             fail(f"{path} is not a known key: {remedy}")
         if item is None:
+            # A null is kept here, because a build argument without a value takes it from the environment.
             result |= {str(key): item} if schema is _STRINGS else {}
         elif not isinstance(own, str):
             result[str(key)] = check(item, own, path, findings)

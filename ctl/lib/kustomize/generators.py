@@ -61,6 +61,7 @@ def _encode_base64(value: bytes) -> str:
     text = base64.b64encode(value).decode()
     if len(text) < LINE:
         return text
+    # kustomize wraps the text in this way, and the line breaks are part of the hash in the object's name.
     return "".join(f"{text[at : at + LINE]}\n" for at in range(0, len(text), LINE))
 
 
@@ -101,6 +102,7 @@ def add_hashes(resources: Resources) -> None:
 def hash_of(resource: Resource) -> str:
     """The hash of a ConfigMap or Secret for its name, which changes with its content."""
     data = resource.data
+    # The name is empty in kustomize's hash too, and both programs must give an object the same suffix.
     hashed = {"kind": data["kind"], "name": "", "data": data.get("data", "")}
     if data["kind"] == "Secret":
         hashed["type"] = data.get("type", "")

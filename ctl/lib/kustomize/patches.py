@@ -93,6 +93,7 @@ def merge_into(
     if allowNameChange or allowKindChange:
         resource.remember()
     differences: list[Difference] = []
+    # A patch with a target may name any apiVersion, which must not replace that of the object.
     patch = {**patch, "apiVersion": resource.data.get("apiVersion")}
     try:
         merged = _merge(resource.data, patch, _descriptor(resource), differences)
@@ -119,6 +120,7 @@ def _descriptor(resource: Resource) -> Descriptor | None:
         kind = by_kind(str(resource.data.get("apiVersion")), type_of(resource.data).kind)
     except UnknownKind:
         return None
+    # kustomize does not ask the cluster for schemas, so it knows no merge keys of custom kinds.
     return None if kind.custom else kind.message.DESCRIPTOR
 
 

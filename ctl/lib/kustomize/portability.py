@@ -62,6 +62,7 @@ def in_patch(target: Mapping[str, str], text: str, documents: Sequence[Any], is_
         obj.get("kind") and isinstance(obj.get("metadata"), dict) and "name" in obj["metadata"] for obj in objects
     ):
         yield Difference.UNNAMED_PATCH
+    # Go's regular expressions lack these features of Python's.
     if any(re.search(r"\(\?<?[=!]|\\[1-9]", pattern) for pattern in target.values()):
         yield Difference.PATTERN
     if text.startswith("["):

@@ -53,6 +53,7 @@ def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
     name."""
     if re.search(r"\n--- +[^\s#]", text):
         Difference.SEPARATOR.warn(name)
+    # yaml_io.load takes a class and creates the instance itself, so a subclass carries the file's name.
     loader = type("Loader", (_Loader,), {"source": name})
     try:
         documents = [_normalize(data) for data in yaml_io.load(text, loader)]

@@ -49,6 +49,7 @@ def verify_files(
     directory: Path, files: Mapping[str, Checksum], should_hash: Callable[[str], bool] = lambda _: True
 ) -> None:
     """Raise Damaged unless all ``files`` have their size and, if ``should_hash``, their digest. Raises OSError."""
+    # The sizes come first, so that a truncated copy fails before any large file is read.
     for name, expected in files.items():
         if not (directory / name).is_file():
             raise Damaged(f"{name} is missing")

@@ -63,6 +63,7 @@ def save_data(layout: Layout, directory: Path) -> Contents:
     paths = [top / "registry"]
     for node in _node_directories(top):
         share_images(top / node, directory / node, is_independent=True)
+        # record_files takes a blob's digest from its name, so corruption would otherwise show only at a restore.
         check_images(directory / node, should_hash=True)
         files = Layout(top / node)
         paths += [files.kubelet / "pulled-images", *files.kubelet.glob("claims/*"), *files.volumes.glob("*")]

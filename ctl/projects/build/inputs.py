@@ -83,5 +83,6 @@ def _evaluate(instruction: object, stage: _Stage, args: Mapping[str, str], escap
                 stage.copies += tuple(CopiedPath(path, target + "/" * is_directory) for path in paths)
             return paths
         case Run() if not all(re.search("from=|type=(?!bind)", mount) for mount in instruction.mounts):
+            # A mount without a type or from= binds the context, and the command may read any file of it.
             return ["."]
     return []

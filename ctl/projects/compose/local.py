@@ -61,6 +61,7 @@ class LocalConversion(Conversion):
         return super()._may_mount(path) or os.path.exists(path)  # noqa: PTH110 - it raises no PermissionError
 
     def _may_copy(self, mount: Mount) -> bool:
+        # A ConfigMap is always read-only, so a file that the service may write is mounted from the host.
         return bool(mount.get("read_only"))
 
     def _add_service(self, name: str, service: Service) -> None:
@@ -74,6 +75,7 @@ class LocalConversion(Conversion):
         elif workload["kind"] == "Deployment" and policy in ("", "no", "on-failure"):
             annotations[KEEP_COMPLETED] = "true"
         if unset := [key for key, value in service.get("environment", {}).items() if value is None]:
+            # The separator is "=", because the name of a variable cannot contain it.
             annotations[UNSET_ENV] = "=".join(unset)
         if annotations:
             template["metadata"].setdefault("annotations", {}).update(annotations)

@@ -31,6 +31,7 @@ class Wait:
         A caller that waits for several containers keeps checking all of them, and so notices a later crash.
         """
         if state["Status"] in ("exited", "dead"):
+            # A container that was ready may finish its work while the caller still waits for slower ones.
             if state["ExitCode"] or not (self._was_met or self._condition == COMPLETED):
                 fail(f"container {self._name} exited ({state['ExitCode']})")
             return True

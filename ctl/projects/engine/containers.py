@@ -71,10 +71,12 @@ def run_in_dependency_order(graph: Mapping[str, Iterable[str]], work: Callable[[
             futures[other].result()
         work(name)
 
+    # A task blocks its thread while it waits for others, so a smaller pool would delay independent tasks.
     pool = ThreadPoolExecutor(len(graph) or 1)
     for name in _sort_breaking_cycles(predecessors):
         futures[name] = pool.submit(follow, name)
     pool.shutdown(wait=False)
+    # The list waits for all tasks, so that none is still changing containers when an error is raised.
     for error in [future.exception() for future in futures.values()]:
         if error:
             raise error

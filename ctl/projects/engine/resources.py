@@ -86,6 +86,7 @@ def apply_change(
 def _needs_recreation(kind: str, desired: Data, existing: Data, may_delete: Callable[[str], bool]) -> bool:
     name, marks = desired["Name"], existing.get("Labels") or {}
     if any(marks.get(label) != desired["Labels"][label] for label in (labels.PROJECT, f"{labels.LABEL}.{kind}")):
+        # Other differences are only warnings, but this one would give isolated services access to the outside.
         if desired.get("Internal") and not existing.get("Internal"):
             fail(f"network {name} is not internal, and was not created for this file: remove it, or use another name")
         if _lacks_setting(desired, existing):
@@ -121,6 +122,7 @@ def _find_users(
     """The containers that use a resource now, or by the file. Raises CtlError if one is not of ``services``."""
     kind, name = section[:-1], project.model[section][key]["name"]
     own = [c for c in containers_of(client, project.name) if c.service in services and not c.is_one_off]
+    # A stopped container still holds its volumes, but not its networks.
     current = [*map(Container, client.list_containers(all=kind == "volume", filters={kind: [name]}))]
     if others := sorted({container.name for container in current} - {container.name for container in own}):
         fail(

@@ -170,6 +170,7 @@ class Containers:
                 report_progress(f"Container {container.name} Synced")
 
     def _run_quietly(self, container: Container, command: Sequence[str]) -> int:
+        # The container's own user may lack the permission to delete files of the image.
         body = {"Cmd": command, "User": "0", "AttachStdout": True, "AttachStderr": True}
         path = "/exec/" + self._client.post(f"{container.path}/exec", body)["Id"]
         self._client.upgrade(f"{path}/start", {}).read()

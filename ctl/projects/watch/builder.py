@@ -150,6 +150,7 @@ class Builder:
                 if isinstance(err, BrokenPipeError) or not (error := explain(err) or ""):
                     raise
             is_superseded = any(name in self._queued for name in job.services)
+            # A failure is not reported if another build is queued, because the newer change may have fixed it.
             if job.project is self._project and not (error and is_superseded):
                 self._report(job, error)
                 (self.failed if error else built).update(job.services)

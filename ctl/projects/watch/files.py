@@ -83,6 +83,7 @@ class Index:
             if not stat.S_ISDIR(status.st_mode):
                 is_supported = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
                 if is_supported and self.rule.matches(path) and not _is_own_output(status):
+                    # Unlike the modification time, ctime also changes when a tool such as 'cp -p' preserves times.
                     yield path, Stamp(status.st_mode, status.st_size, status.st_ino, status.st_ctime_ns)
                 return
             if self.rule.skips(path):

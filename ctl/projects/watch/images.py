@@ -127,6 +127,7 @@ def inspect_image(endpoint: str, name: str) -> "pb.InspectResponse | None":
 
 
 def _address(owner: str) -> str:
+    # An abstract socket disappears with its process, so a killed loop leaves no image protected.
     return f"\0knarr-dev-images-{owner}"
 
 

@@ -212,6 +212,7 @@ class Loop:
             self._undeployed = set() if is_running else {*self._project.services}
             self._update_rules()
         finally:
+            # The files of a failed load are watched too, because the fix will be in one of them.
             self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
         for name in self.overlays.keys() - self._project.services.keys():
             del self.overlays[name]

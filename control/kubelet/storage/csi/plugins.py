@@ -76,6 +76,7 @@ class Plugins:
             while True:
                 directories = self._directories()
                 watcher.watch(*directories)
+                # A directory that has appeared meanwhile is not watched yet, so its sockets would cause no event.
                 is_settled = await self._reconcile() and directories == self._directories()
                 await (watcher.changed() if is_settled else asyncio.sleep(POLL_S))
 
@@ -95,6 +96,7 @@ class Plugins:
     async def _reconcile(self) -> bool:
         """Match the drivers to the sockets. Returns False if work remains, as for a plugin that is still starting."""
         sockets = self._sockets()
+        # A plugin that restarts creates its socket at the same path, so the inodes are compared.
         for path in [path for path, (inode, _) in self._known.items() if sockets.get(path) != inode]:
             await self._forget(path)
         for path, inode in sockets.items():
