@@ -19,6 +19,9 @@ from knarr.storage.user_files import read_file
 FIELDS = ("cluster", "user", "namespace")
 """The fields of a context."""
 
+EMPTY = {"apiVersion": "v1", "clusters": None, "contexts": None, "current-context": "", "kind": "Config", "users": None}
+"""What a missing file stands for, and what a new file starts with."""
+
 HIDDEN = {
     **dict.fromkeys(("token", "password", "id-token", "refresh-token", "client-secret", "access-token"), "REDACTED"),
     **dict.fromkeys(("client-certificate-data", "client-key-data", "certificate-authority-data"), "DATA+OMITTED"),
@@ -33,15 +36,27 @@ def config_source(context: Context) -> Source:
     except UnusableContext as err:
         return err.source
     except FileNotFoundError:
-        path = context.config or context.layout.config
-        raise NoCluster(f"the config file {path} does not exist: 'ctl up' writes it") from None
+        if context.config is not None:  # as with kubectl, these commands are how a user creates a config
+            return Source((context.config,), dict(EMPTY), context.context_name or "")
+        raise NoCluster(f"the config file {context.layout.config} does not exist: 'ctl up' writes it") from None
 
 
 def change_config(context: Context, change: Callable[[dict[str, Any]], None]) -> Path:
     """Change the config with ``change``; returns the changed file. Raises CtlError."""
     from ctl.client.kubeconfig import change_merged
 
-    return change_merged(config_source(context).files, change)
+    def edit(config: dict[str, Any]) -> None:
+        if not config:
+            config.update(EMPTY)
+        change(config)
+
+    return change_merged(config_source(context).files, edit)
+
+
+def _require_current(config: dict[str, Any]) -> str:
+    if not (name := config.get("current-context")):
+        raise CtlError("no current context is set: select one with 'ctl config use-context NAME'")
+    return str(name)
 
 
 def _require(config: dict[str, Any], name: str) -> dict[str, Any]:
@@ -165,7 +180,7 @@ def set_context(
 
     def change(config: dict[str, Any]) -> None:
         nonlocal name, word
-        name = name or config["current-context"]
+        name = name or _require_current(config)
         if name not in entries(config, "contexts"):
             config["contexts"] = [*(config.get("contexts") or ()), {"name": name, "context": {}}]
             word = "created"
@@ -207,7 +222,7 @@ def add_user(
     issue_user(layout.pki, f"user-{name}", name, group)
 
     def change(config: dict[str, Any]) -> None:
-        cluster = _require(config, config["current-context"])["cluster"]
+        cluster = _require(config, _require_current(config))["cluster"]
         put(config, "users", name, {"client-certificate": str(tls.cert), "client-key": str(tls.key)})
         put(config, "contexts", name, {"cluster": cluster, "user": name, "namespace": "default"})
 

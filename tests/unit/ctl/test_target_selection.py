@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from support.pipes import pipe_with
 
-from control.client.config import read_target
+from control.client.config import read_config, read_target
 from control.client.flags import client_tls
 from control.client.kubeconfig import extension
 from ctl.client.config import render_config
@@ -182,6 +182,54 @@ def test_config_commands_create_the_file_of_the_variable(monkeypatch):
     for line in (f"set-cluster c --server={URL}", "set-context c --cluster=c -n team", "use-context c"):
         run(["config", *line.split()])
     assert read_target(Path("new")).namespace == namespace() == "team"
+
+
+@pytest.mark.parametrize("flags", [["--kubeconfig=dir/new"], ["--config=dir/new"], []])
+@pytest.mark.parametrize(
+    ("line", "field", "value"),
+    [
+        (f"set-cluster a --server={URL}", "clusters", [{"name": "a", "cluster": {"server": URL}}]),
+        ("set-credentials a --token=t", "users", [{"name": "a", "user": {"token": "t"}}]),
+        ("set-context a --cluster=c --user=u", "contexts", [{"name": "a", "context": {"cluster": "c", "user": "u"}}]),
+        ("set current-context a", "current-context", "a"),
+    ],
+)
+def test_config_commands_create_a_missing_file_as_kubectl_does(flags, line, field, value, monkeypatch):
+    if not flags:
+        monkeypatch.setenv("KUBECONFIG", "dir/new")
+    run([*flags, "config", *line.split()])
+    written = {name: value for name, value in read_config(Path("dir/new")).items() if value}
+    assert written == {"apiVersion": "v1", "kind": "Config", field: value}
+    assert Path("dir/new").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("line", "output"),
+    [
+        ("get-clusters", "NAME\n"),
+        ("get-users", "NAME\n"),
+        ("get-contexts", "CURRENT   NAME   CLUSTER   AUTHINFO   NAMESPACE\n"),
+        ("view -o jsonpath={.kind}", "Config"),
+    ],
+)
+def test_config_commands_read_a_missing_file_as_an_empty_one(line, output, capfd):
+    run(["--kubeconfig=new", "config", *line.split()])
+    assert capfd.readouterr().out == output and not Path("new").exists()
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("current-context", "current-context is not set"),
+        ("use-context a", 'no context exists with the name: "a"'),
+        ("set-context --current --namespace=a", "no current context is set"),
+        ("delete-user a", "cannot delete user a, not in new"),
+    ],
+)
+def test_a_config_command_that_fails_creates_no_file(line, error):
+    with pytest.raises(CtlError, match=error):
+        run(["--kubeconfig=new", "config", *line.split()])
+    assert not Path("new").exists()
 
 
 def test_a_pipe_is_not_replaced_by_a_file():
