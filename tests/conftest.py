@@ -59,7 +59,8 @@ def _collect_unclosed_resources(request: pytest.FixtureRequest) -> Iterator[None
     """
     before = _open_descriptors()
     yield
-    request.node.funcargs.clear()  # the values of the fixtures, which pytest would release only after its report
+    if request.node.funcargs:  # after an interrupt, pytest has already set it to None
+        request.node.funcargs.clear()  # the values of the fixtures, which pytest would release only after its report
     if _open_descriptors() - before:
         gc.collect()
         gc.freeze()  # or each collection would scan all that earlier tests have cached, for a minute in total
