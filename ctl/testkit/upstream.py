@@ -67,6 +67,7 @@ def _with_flags(component: Component, flags: Sequence[str]) -> Component:
 @contextmanager
 def _run(component: Component, layout: Layout) -> Iterator["subprocess.Popen[bytes]"]:
     """Run a component during the block. It is killed afterwards, since its data is discarded."""
+    # The store reads its flags from these variables too, which the user may have set for another etcd.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
     with (
         layout.log(component.name).open("ab") as log,

@@ -63,6 +63,7 @@ def partial_directory(destination: Path) -> Iterator[Path]:
         for path in (*partial.rglob("*"), partial):
             with _opened(path) as fd:
                 fsync(fd)
+        # rename(2) cannot replace a directory that has entries. _discard restores it after a crash in between.
         if destination.exists():
             destination.rename(scratch / OLD)
         partial.rename(destination)

@@ -78,6 +78,7 @@ def apiserver(cluster: LocalCluster, audit_policy: Path) -> list[str]:
     if settings.audit:
         defaults["audit-log-path"], defaults["audit-policy-file"] = layout.log("audit"), audit_policy
         defaults["audit-log-maxsize"] = math.ceil(settings.log_bytes_max / (1 << 20))
+        # With 0, kube-apiserver would keep all rotated files.
         defaults["audit-log-maxbackup"] = max(settings.log_files - 1, 1)
     return _command(cluster, "kube-apiserver", fixed, defaults, settings.apiserver_args)
 

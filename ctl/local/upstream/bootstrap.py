@@ -81,6 +81,7 @@ async def _ensure(cluster: LocalCluster, client: Client, desired: Any, report: R
         await _write(client, desired)
     except errors.ApiError as err:
         problem = f"cannot write {meta.describe(desired)}: {err}"
+        # In an existing cluster, the cause may be a webhook whose pod can only run if the start continues.
         if not cluster.layout.config.exists() and not cluster.settings.restored:
             raise LocalClusterError(problem) from err
         report(f"warning: {problem}; run 'ctl up' again")
@@ -108,6 +109,7 @@ def _is_other_server(obj: Any) -> bool:
 async def _pending(client: Client) -> str:
     """What the cluster still lacks; empty if nothing."""
     try:
+        # Without the account a pod is rejected, and without the ConfigMap its token volume cannot be mounted.
         await client.get(ServiceAccount, "default", "default")
         await client.get(ConfigMap, "kube-root-ca.crt", "default")
         api = await client.get(APIService, METRICS_API)

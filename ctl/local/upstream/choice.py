@@ -105,6 +105,7 @@ def _restore(layout: Layout, before: Settings, is_new: bool) -> None:
     if is_new and not failed.store:  # it has only the initial objects, which would rule out other versions
         remove_tree(layout.state_dir / "store")
         layout.data_version.unlink(missing_ok=True)
+    # Once the new API server was ready, it may have written objects, so going back would be a downgrade.
     is_upgraded = failed.kubernetes_version == _recorded_version(layout) != before.kubernetes_version
     names = (*SWITCHES, *ARGS, *(() if is_upgraded else RELEASE))
     write_settings(layout, replace(failed, **{name: getattr(before, name) for name in names}))

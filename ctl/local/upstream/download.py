@@ -187,6 +187,7 @@ def _fetch(url: str) -> Generator[tuple[bytes, int], None, None]:
             total = response.length or 0
             while chunk := response.read(CHUNK_BYTES):
                 yield chunk, total
+            # A read with a size returns nothing, instead of raising, if the server closes the connection early.
             if response.length:
                 raise _download_error(url, f"the connection was closed with {response.length} bytes missing")
     except HTTPError as err:

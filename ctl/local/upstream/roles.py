@@ -67,6 +67,7 @@ has(variables.volume.spec.local)
 
 def objects(has_hollow_nodes: bool) -> Iterator[Any]:
     """The roles, their bindings, and the admission policy that restricts one of them."""
+    # The policy is created before the permission that it restricts, in case the start fails in between.
     yield from _volume_policy()
     yield from _grant("knarr:node-disk", PROVISIONER, NODES)
     yield from _grant("knarr:addons", ADDONS, subject("User", ADDONS_USER))
