@@ -28,6 +28,7 @@ from ctl.local.state.components import Component, Probe, components
 from ctl.local.state.control_plane import Feature
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
+from knarr.linux import procfs
 
 HEADER = ("COMPONENT", "STATUS", "PID", "UPTIME", "MEMORY", "ADDRESS", "RESTARTS", "REASON")
 
@@ -189,7 +190,7 @@ def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:
     """The rows of the port forwarder of a rootless cluster, and of pasta or slirp4netns."""
     keeper_pid = read_record(layout).pid
     args = ["-m", "ctl.outside", str(keeper_pid)]
-    pid = next((pid for pid in processes.pids() if list(processes.command_line(pid)[2:5]) == args), 0)
+    pid = next((pid for pid in procfs.pids() if list(processes.command_line(pid)[2:5]) == args), 0)
     helpers = [("forwarder", pid, outside.history(keeper_pid, layout.logs))]
     if uplink := outside.uplink(layout.logs):
         helpers.append((uplink["name"], uplink["pid"], uplink))

@@ -6,10 +6,11 @@ from contextlib import suppress
 from pathlib import Path
 from statistics import median
 
-from ctl.local.host.processes import command_line, pids
+from ctl.local.host.processes import command_line
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.layout import Layout
+from knarr.linux import procfs
 
 EVERY_S = 15.0
 MEMORY_MAX_KIB, DESCRIPTORS_MAX = 32 << 10, 32
@@ -25,7 +26,7 @@ def sample(layout: Layout, samples: Samples) -> None:
     """Add a sample of each component."""
     # Ignore argv[0]: this process may have been started through another path to the same Python.
     names = {tuple(component.argv[1:]): component.name for component in components(LocalCluster.load(layout))}
-    for pid in pids():
+    for pid in procfs.pids():
         if name := names.get(tuple(command_line(pid)[1:])):
             with suppress(OSError, StopIteration):
                 lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()

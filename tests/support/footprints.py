@@ -5,7 +5,8 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.local.host.processes import command_line, pids
+from ctl.local.host.processes import command_line
+from knarr.linux import procfs
 
 Footprints = dict[str, Counter[str]]
 """By program: the sums of ``footprint`` over its processes."""
@@ -31,7 +32,7 @@ def footprint(pid: int) -> Counter[str]:
 def footprints(home: Path) -> Footprints:
     """The footprints of all processes that were started with this ``HOME``, and of their descendants."""
     children, found = defaultdict(list), []
-    for pid in pids():
+    for pid in procfs.pids():
         with suppress(OSError):
             children[int(_stat(pid)[1])].append(pid)
             if os.fsencode(f"HOME={home}") in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):

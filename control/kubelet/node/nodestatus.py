@@ -22,6 +22,7 @@ from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUn
 from control.kubelet.decisions.hugepages import PREFIX
 from control.kubelet.node.machine import Machine
 from knarr.concurrency.clock import until_tick
+from knarr.installation.release import KUBERNETES_MINOR
 from knarr.linux.privileges import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -32,8 +33,8 @@ log = logging.getLogger(__name__)
 DECLARED_FEATURES = ("InPlacePodLevelResourcesVerticalScaling", "RestartAllContainersOnContainerExits")
 """Kubernetes' control plane allows these only on nodes that declare them. Sorted, as the API requires."""
 
-MINOR = 36
-VERSION = f"v1.{MINOR}.0{VERSION_SUFFIX}"
+MINOR = int(KUBERNETES_MINOR.removeprefix("1."))
+VERSION = f"v{KUBERNETES_MINOR}.0{VERSION_SUFFIX}"
 """The version of Kubernetes that this kubelet implements."""
 
 LEASE_S = 40

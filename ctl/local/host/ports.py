@@ -10,12 +10,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from ctl.lib.sudo import as_typed
-from ctl.local.host.processes import command_line, parent_of, pids
+from ctl.local.host.processes import command_line, parent_of
 from ctl.local.state.components import Component
 from ctl.local.state.errors import AddressTaken, NetworkTaken
 from ctl.local.state.reservations import offsets
 from ctl.local.state.settings import PORTS
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 from knarr.linux.port_holder import WILDCARDS, find_holder, process_of, servers
 
 TEARDOWN_DEADLINE_S = 60.0
@@ -59,7 +59,7 @@ def network_owner(component: Component) -> str:
     own_flags = _flags(component.argv)
     if "--bridge" not in own_flags:
         return ""
-    for pid in pids():
+    for pid in procfs.pids():
         other_flags = _flags(command_line(pid))
         if (
             other_flags.get("--bridge") == own_flags["--bridge"]

@@ -8,7 +8,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -167,7 +167,7 @@ def find_all(components: Sequence[Component], layout: Layout) -> dict[str, Proce
     pid file."""
     found = {item.name: process for item in components if (process := read_pid_file(layout.pid_file(item.name)))}
     missing = {tuple(item.argv): item.name for item in components if item.name not in found}
-    for pid in pids() if missing else ():
+    for pid in procfs.pids() if missing else ():
         name = missing.get(tuple(command_line(pid)))
         if name and name not in found and (process := identify(pid)):
             found[name] = process
@@ -183,11 +183,6 @@ def read_pid_file(path: Path) -> Process | None:
     except (OSError, ValueError, TypeError):
         return None
     return process if process.alive() else None
-
-
-def pids() -> Iterator[int]:
-    """The pids of all processes."""
-    return iter(procfs.pids())
 
 
 def command_line(pid: int) -> Sequence[str]:

@@ -20,6 +20,7 @@ from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
 from knarr.installation.shadowing import HOME, NAMES
+from knarr.linux import procfs
 
 FORWARDER_TIMEOUT_S = 30.0
 """How long to wait for the monitor to start a new port forwarder."""
@@ -129,7 +130,7 @@ async def _replace_old_forwarder(layout: Layout) -> None:
     """
     if not layout.rootless.exists() or accepts_requests(layout.logs):  # requests are as old as redirects
         return
-    for pid in processes.pids():
+    for pid in procfs.pids():
         argv = [*processes.command_line(pid)]
         if argv[-4:-2] != ["-m", "ctl.outside"] or Path(argv[-1]).resolve() != (layout.logs / REPORT).resolve():
             continue

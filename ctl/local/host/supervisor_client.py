@@ -23,7 +23,7 @@ from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
 from ctl.supervisor.children import writable_log
 from ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 
 NAME = "supervisor"
 PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
@@ -65,7 +65,7 @@ def running(layout: Layout) -> processes.Process | None:
     if (process := processes.read_pid_file(layout.pid_file(NAME))) is not None:
         return process
     args = supervisor(layout).argv[1:]
-    for pid in processes.pids():
+    for pid in procfs.pids():
         with suppress(ProcessLookupError):
             if processes.command_line(pid)[1:] == args and os.getsid(pid) == pid:
                 return processes.identify(pid)

@@ -31,9 +31,14 @@ class ControlPlane:
         """Its name in messages."""
         return f"Kubernetes {self.version}".strip() if self.is_upstream else "knarr"
 
+    @property
+    def features(self) -> frozenset[Feature]:
+        """What it offers beyond the Kubernetes API."""
+        return frozenset() if self.is_upstream else frozenset(Feature)
+
     def offers(self, feature: Feature) -> bool:
         """Whether it has ``feature``."""
-        return not self.is_upstream
+        return feature in self.features
 
     def require(self, feature: Feature) -> None:
         """Raise LocalClusterError unless it has ``feature``."""

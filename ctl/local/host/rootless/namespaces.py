@@ -212,7 +212,7 @@ def _stop_orphaned_pods(layout: Layout) -> None:
     """Stop pods that have outlived the keeper and all components. No packet reaches them in their old namespaces."""
     pod_dirs = [*layout.run.glob("cri/pods/*"), *layout.state_dir.glob("nodes/*/run/cri/pods/*")]
     if names := {f"{POD_PREFIX}{pod_dir.name[:11]}" for pod_dir in pod_dirs}:
-        _stop_pods(filter(None, (processes.identify(pid) for pid in processes.pids() if _name_of(pid) in names)))
+        _stop_pods(filter(None, (processes.identify(pid) for pid in procfs.pids() if _name_of(pid) in names)))
 
 
 def _stop_pods(supervisors: Iterable[Process]) -> None:
@@ -319,7 +319,7 @@ def _destroy_namespaces(keeper: Process) -> None:
 
 
 def _members_of(namespace: os.stat_result) -> Iterator[Process]:
-    for pid in processes.pids():
+    for pid in procfs.pids():
         with suppress(OSError):
             process = processes.identify(pid)
             if process and pid != os.getpid() and os.path.samestat(Path(f"/proc/{pid}/ns/mnt").stat(), namespace):
