@@ -48,7 +48,8 @@ def _locations() -> dict[str, tuple[str, str]]:
             kind, prefix, message = pending.popleft()
             for name, field, _, inner in sorted(classify_fields(message), key=lambda entry: entry[0]):
                 if name not in locations:
-                    locations[name] = kind, prefix + field.json
+                    # An inline field has no name in JSON, so users find it at the path of its parent.
+                    locations[name] = kind, (prefix + field.json).removesuffix(".")
                     if inner is not None and field.name != "ephemeral":  # a claim's fields belong under its own kind
                         pending.append((kind, prefix if field.inline else f"{prefix}{field.json}.", inner))
     return locations
@@ -79,9 +80,9 @@ def kubernetes_fields() -> Iterator[str]:
     """The gaps and limits of the built-in kinds."""
     yield "## Kubernetes fields"
     yield paragraph("""
-        Of 11,776 generated requests with one changed field or option each, the server of `ctl envtest` accepted or
-        refused 99.9 % as kube-apiserver 1.36.2 did. For 96 % the whole response was the same, apart from the order of
-        causes, dumps of Go structs, and differences that the unchanged object has too.
+        The server of `ctl envtest` agrees with kube-apiserver 1.36.2 on whether to accept a request in 99.9% of 11,776
+        generated requests, each of which changes one field or option. In 96%, the whole response is the same, apart
+        from the order of causes, dumps of Go structs, and differences that also occur without the change.
         `tests/contract/envtest/known_differences.yaml` lists the differences that the tests find, with their reasons.
         """)
     yield paragraph("""
@@ -116,9 +117,9 @@ def _leniencies() -> Iterator[str]:
     """)
     yield "```\nkubectl get events -A --field-selector reason=NotPortable\n```"
     yield table(("here", "elsewhere", "what to do"), (leniency.value for leniency in Leniency))
-    yield "`ctl` builds these kustomizations with the same warning. They were compared with kustomize 5.8:"
+    yield "`ctl` prints the same warning when it builds a kustomization that kustomize 5.8 treats differently:"
     yield table(("kustomize", "what to do"), (difference.value for difference in Difference))
-    yield "These cause no event:"
+    yield "The following differences cause no event:"
     yield "\n".join(f"- {text}" for text in UNREPORTED)
 
 
@@ -179,8 +180,8 @@ def docker_api() -> Iterator[str]:
     )
     yield table(("input", "what happens"), rows)
     yield paragraph("""
-        These request what happens anyway, and cause no warning: `--userns host`, because containers have the node's
-        users; the mount options `z`, `Z`, `cached`, `delegated` and `consistent`; and the `isolation` filter.
+        Some options cause no warning, because they request what happens anyway. These are `--userns host`, the
+        `isolation` filter, and the mount options `z`, `Z`, `cached`, `delegated` and `consistent`.
     """)
 
 

@@ -106,14 +106,15 @@ class Leniency(Enum):
 
 
 UNREPORTED = (
-    "Pods of a new namespace do not wait for its default ServiceAccount, nor the first objects of a CRD for 2 s.",
+    "Pods in a new namespace do not wait for its default ServiceAccount.",
+    "The first objects of a new CRD are created without the delay of 2 s that Kubernetes has.",
     "Attributes of devices may be lists, for which Kubernetes needs the feature gate `DRAListTypeAttributes`.",
     "A cluster accepts a resize that the node can never satisfy, and sets the condition `PodResizePending`.",
     "The size of a local volume is not enforced.",
     "A node of `ctl up` evicts pods for disk space only below 1 GiB, and counts all page cache as available memory.",
     "After `RestartAllContainers`, `lastState` has each container's real exit code.",
     "Pods run an image of the test kit's `build` whatever their `imagePullPolicy` is.",
-    "A pod's connection that the kernel has retried is reported only if the proxy also meets the refusing backend.",
+    "If the kernel retries a pod's connection, this is reported only when the backend also refuses the proxy.",
     "A Gateway reaches its backends whatever their network policies are. `ctl why` reports this for a route.",
     "Nodes and the role `view` have [more permissions](guides/security.md#differences-from-kubernetes), and envtest's"
     " [default roles need no aggregation](guides/operators.md#differences-from-kube-apiserver).",
