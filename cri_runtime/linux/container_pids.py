@@ -22,7 +22,7 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
     for name, inode in processes:
         try:
             if (name, inode) not in foreign:
-                namespaces.setdefault(os.readlink(f"/proc/{name}/ns/mnt"), []).append(int(name))
+                namespaces.setdefault(procfs.namespace(name, "mnt"), []).append(int(name))
         except PermissionError:
             foreign.add((name, inode))
         except OSError:  # the process has exited

@@ -9,11 +9,13 @@ import itertools
 import os
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from cri_runtime.cgroups import Usage
 from cri_runtime.pod.layer_usage import LayerUsage
 from cri_runtime.pod.state import Container, RuntimeState, Sandbox
+from knarr.linux import procfs
 from protos.cri import runtime_pb2 as cri
 
 FILES_MAX = 20_000
@@ -98,14 +100,6 @@ COUNTERS = {
 }
 """By name: the cgroup's counter and its divisor. A missing counter is 0."""
 
-NETWORK = (
-    *(("container_network_receive_bytes_total", 0), ("container_network_receive_packets_total", 1)),
-    *(("container_network_receive_errors_total", 2), ("container_network_receive_packets_dropped_total", 3)),
-    *(("container_network_transmit_bytes_total", 8), ("container_network_transmit_packets_total", 9)),
-    *(("container_network_transmit_errors_total", 10), ("container_network_transmit_packets_dropped_total", 11)),
-)
-"""(name, column of /proc/net/dev). Source: proc(5)."""
-
 
 def descriptors() -> list[cri.MetricDescriptor]:
     """All metrics that a pod or container may have. Pure."""
@@ -128,7 +122,7 @@ class Metrics:
         response = cri.PodSandboxMetrics(pod_sandbox_id=record.id)
         labels = ("", record.id, "", "", meta.namespace, meta.name)
         if sandbox.supervisor and not record.host_network:
-            response.metrics.extend(_messages(network_rows(_lines(f"/proc/{sandbox.supervisor.pid}/net/dev")), labels))
+            response.metrics.extend(_messages(_network_rows(sandbox.supervisor.pid), labels))
         for container in self._runtime.containers_of(record.id):
             if container.record.status.state == "running":
                 await self._layers.measure(container)
@@ -194,14 +188,17 @@ def spec_rows(resources: cri.LinuxContainerResources) -> Iterator[Row]:
         yield "container_spec_cpu_quota", resources.cpu_quota, ()
 
 
-def network_rows(lines: list[str]) -> Iterator[Row]:
-    """The metrics in the lines of /proc/net/dev, without loopback. Pure."""
-    for line in lines[2:]:
-        device, _, rest = line.partition(":")
-        columns = rest.split()
-        if device.strip() != "lo":
-            for name, column in NETWORK:
-                yield name, int(columns[column]), (device.strip(),)
+def _network_rows(pid: int) -> Iterator[Row]:
+    with suppress(OSError):
+        for device in procfs.network_devices(pid):
+            yield "container_network_receive_bytes_total", device.rx_bytes, (device.name,)
+            yield "container_network_receive_packets_total", device.rx_packets, (device.name,)
+            yield "container_network_receive_errors_total", device.rx_errors, (device.name,)
+            yield "container_network_receive_packets_dropped_total", device.rx_dropped, (device.name,)
+            yield "container_network_transmit_bytes_total", device.tx_bytes, (device.name,)
+            yield "container_network_transmit_packets_total", device.tx_packets, (device.name,)
+            yield "container_network_transmit_errors_total", device.tx_errors, (device.name,)
+            yield "container_network_transmit_packets_dropped_total", device.tx_dropped, (device.name,)
 
 
 def pressure_rows(resource: str, lines: list[str]) -> Iterator[Row]:
@@ -230,12 +227,8 @@ def _process_rows(first: int, pids: list[int]) -> Iterator[Row]:
 def _open_files(pids: list[int]) -> Iterator[str]:
     """The targets of the processes' file descriptors. Skips what vanishes meanwhile."""
     for pid in pids:
-        try:
-            with os.scandir(f"/proc/{pid}/fd") as entries:
-                for entry in entries:
-                    yield os.readlink(entry.path)  # noqa: PTH115 -- there may be many
-        except OSError:
-            continue
+        with suppress(OSError):
+            yield from procfs.open_files(pid)
 
 
 def _disk_rows(home: Path, layer: tuple[int, int, int] | None) -> Iterator[Row]:

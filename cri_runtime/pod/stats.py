@@ -4,11 +4,11 @@ import asyncio
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 
 from cri_runtime.cgroups import Usage
 from cri_runtime.pod.layer_usage import LayerUsage
 from cri_runtime.pod.state import Container, RuntimeState, Sandbox
+from knarr.linux import procfs
 from protos.cri import runtime_pb2 as cri
 
 
@@ -88,33 +88,17 @@ def fill_usage(
     return now, usage.cpu_ns
 
 
-_Device = tuple[str, int, int, int, int]
-
-
-def _devices(pid: int) -> list[_Device]:
-    """(name, rx bytes, rx errors, tx bytes, tx errors) of the devices in a process's network. Source: proc(5)."""
+def _devices(pid: int) -> list[procfs.Device]:
     try:
-        lines = Path(f"/proc/{pid}/net/dev").read_text().splitlines()[2:]
+        return procfs.network_devices(pid)
     except OSError:
         return []
-    return parse_devices(lines)
 
 
-def parse_devices(lines: Sequence[str]) -> list[_Device]:
-    """The rows of /proc/net/dev, without loopback. Pure."""
-    devices: list[_Device] = []
-    for line in lines:
-        name, _, rest = line.partition(":")
-        numbers = [int(word) for word in rest.split()]
-        if name.strip() != "lo":
-            devices.append((name.strip(), numbers[0], numbers[2], numbers[8], numbers[10]))
-    return devices
-
-
-def _fill_network(usage: cri.NetworkUsage, devices: Sequence[_Device]) -> None:
+def _fill_network(usage: cri.NetworkUsage, devices: Sequence[procfs.Device]) -> None:
     usage.timestamp = time.time_ns()
-    for index, (name, rx_bytes, rx_errors, tx_bytes, tx_errors) in enumerate(devices):
+    for index, counters in enumerate(devices):
         device = usage.default_interface if index == 0 else usage.interfaces.add()
-        device.name = name
-        device.rx_bytes.value, device.rx_errors.value = rx_bytes, rx_errors
-        device.tx_bytes.value, device.tx_errors.value = tx_bytes, tx_errors
+        device.name = counters.name
+        device.rx_bytes.value, device.rx_errors.value = counters.rx_bytes, counters.rx_errors
+        device.tx_bytes.value, device.tx_errors.value = counters.tx_bytes, counters.tx_errors

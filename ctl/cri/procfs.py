@@ -3,7 +3,6 @@
 This works with any runtime on this host: it only needs the ``pid`` in the runtime's verbose status.
 """
 
-import os
 from pathlib import Path
 
 from knarr.linux import procfs
@@ -18,7 +17,7 @@ def namespaces(pid: int) -> dict[str, str]:
     by_kind = {}
     for kind in NAMESPACES:
         try:
-            target, current = (os.readlink(f"/proc/{process}/ns/{kind}") for process in (pid, "self"))  # noqa: PTH115
+            target, current = procfs.namespace(pid, kind), procfs.namespace("self", kind)
         except OSError:
             continue
         if target != current:

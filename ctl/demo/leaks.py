@@ -141,7 +141,7 @@ def _network_namespaces() -> set[str]:
 
 def _namespace(pid: int) -> str:
     try:
-        return str(Path(f"/proc/{pid}/ns/net").readlink())
+        return procfs.namespace(pid, "net")
     except OSError:
         return ""
 

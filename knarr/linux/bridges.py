@@ -6,7 +6,6 @@ bridges to firewalls that were not written for them.
 """
 
 import shutil
-import socket
 import struct
 import subprocess
 from collections.abc import Iterable
@@ -14,10 +13,10 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 from pathlib import Path
 
+from knarr.linux import procfs
 from knarr.linux.netlink import NLM_F_DUMP, Netlink, Request, attr, nested, parse_attrs, text
 
 SYSCTLS = Path("/proc/sys/net/bridge")
-ROUTES = Path("/proc/thread-self/net/route")
 RTM_NEWLINK, RTM_GETLINK = 16, 18
 IFLA_IFNAME, IFLA_LINKINFO, IFLA_INFO_KIND, IFLA_INFO_DATA, IFLA_BR_NF_CALL_IPTABLES = 3, 18, 1, 2, 36
 ANY_LINK = bytes(16)
@@ -41,12 +40,11 @@ def bridges_of(networks: Iterable[IPv4Network]) -> dict[str, bool]:
     """As :func:`list_bridges`, for the bridges that are directly connected to a part of ``networks``."""
     bridges, connected = list_bridges(), {}
     requested = list(networks) if bridges else []
-    for line in ROUTES.read_text(errors="replace").splitlines()[1:]:
-        device, destination, gateway, *_, mask, _, _, _ = line.split()
-        if device in bridges and int(mask, 16) and not int(gateway, 16):
-            route = IPv4Network((socket.ntohl(int(destination, 16)), int(mask, 16).bit_count()))
-            if any(map(route.overlaps, requested)):
-                connected[device] = bridges[device]
+    for route in procfs.routes():
+        if route.device in bridges and route.is_connected:
+            network = IPv4Network((route.destination, route.prefix_length))
+            if any(map(network.overlaps, requested)):
+                connected[route.device] = bridges[route.device]
     return connected
 
 

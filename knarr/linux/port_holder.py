@@ -1,10 +1,9 @@
-"""Find the process that holds a port, and describe it for error messages. Source: proc_net(5)."""
+"""Find the process that holds a port, and describe it for error messages."""
 
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import ip_address
-from pathlib import Path
 from typing import NamedTuple
 
 from knarr.linux import procfs
@@ -51,21 +50,21 @@ class Holder(NamedTuple):
 
 def servers(protocol: int, process: str = "thread-self") -> Iterator[Server]:
     """Yield the server sockets in the network namespace of this thread, or of another ``process`` in /proc."""
-    name, state = TABLES[socket.IPPROTO_TCP if protocol == socket.IPPROTO_TCP else socket.IPPROTO_UDP]
-    for table in (name, f"{name}6"):
-        try:
-            lines = Path(f"/proc/{process}/net/{table}").read_text().splitlines()[1:]
-        except OSError:
-            continue
-        for fields in map(str.split, lines):
-            if fields[3] == state:
-                address, _, port = fields[1].partition(":")
-                yield Server(_parse_address(address), int(port, 16), int(fields[9]))
+    with suppress(OSError):
+        yield from read_servers(protocol, process)
 
 
-def _parse_address(text: str) -> str:
-    words = (socket.ntohl(int(text[at : at + 8], 16)).to_bytes(4) for at in range(0, len(text), 8))
-    address = ip_address(b"".join(words))
+def read_servers(protocol: int, process: int | str) -> list[Server]:
+    """Like :func:`servers`, but raises OSError if the process is gone or hidden."""
+    table, state = TABLES[socket.IPPROTO_TCP if protocol == socket.IPPROTO_TCP else socket.IPPROTO_UDP]
+    rows = [*procfs.sockets(process, table, state)]
+    with suppress(FileNotFoundError):  # IPv6 may be off
+        rows += procfs.sockets(process, f"{table}6", state)
+    return [Server(_format_address(address), port, inode) for address, port, inode in rows]
+
+
+def _format_address(packed: bytes) -> str:
+    address = ip_address(packed)
     return str(getattr(address, "ipv4_mapped", None) or address)
 
 
@@ -96,20 +95,10 @@ def process_of(inodes: set[int]) -> int:
     if not links:
         return 0
     for pid in sorted(procfs.pids()):
-        if not links.isdisjoint(_descriptors(pid)):
-            return pid
-    return 0
-
-
-def _descriptors(pid: int) -> Iterator[str]:
-    """The link targets of a process's descriptors, without those that are closed meanwhile."""
-    try:
-        links = list(Path(f"/proc/{pid}/fd").iterdir())
-    except OSError:
-        return
-    for link in links:
         with suppress(OSError):
-            yield str(link.readlink())
+            if not links.isdisjoint(procfs.open_files(pid)):
+                return pid
+    return 0
 
 
 def _module_of(pid: int) -> str:
@@ -123,5 +112,5 @@ def _module_of(pid: int) -> str:
 
 def _shares_network(pid: int) -> bool:
     with suppress(OSError):
-        return Path(f"/proc/{pid}/ns/net").readlink() == Path("/proc/thread-self/ns/net").readlink()
+        return procfs.namespace(pid, "net") == procfs.namespace("thread-self", "net")
     return False

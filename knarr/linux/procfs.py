@@ -1,11 +1,16 @@
-"""Reads what /proc reports about processes, mounts and memory. Source: proc(5).
+"""Reads what /proc reports about processes, mounts, memory and networks. Sources: proc(5), proc_net(5).
 
 A process is a pid, "self", "thread-self" or "PID/task/TID". Each function raises OSError if it is gone or hidden.
 Names and paths may have any bytes, so they are decoded as file names are. Supervisors load this module, which therefore
-imports only ``os``.
+imports only ``os`` and ``sys``.
 """
 
 import os
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
@@ -61,6 +66,26 @@ def environment(pid: int) -> dict[str, str]:
     return {key: value for key, equals, value in words if equals}
 
 
+def owner(pid: int) -> int:
+    """The effective user ID of a process."""
+    return os.stat(f"/proc/{pid}").st_uid
+
+
+def namespace(process: int | str, kind: str) -> str:
+    """The identity of one of its namespaces, such as ``net:[4026531840]``."""
+    return os.readlink(f"/proc/{process}/ns/{kind}")
+
+
+def open_files(pid: int) -> "Iterator[str]":
+    """What its descriptors refer to, such as a path or ``socket:[INODE]``."""
+    with os.scandir(f"/proc/{pid}/fd") as entries:
+        for entry in entries:
+            try:
+                yield os.readlink(entry.path)
+            except FileNotFoundError:  # it was closed meanwhile
+                continue
+
+
 class Stat:
     """The file ``stat``. ``started_ticks`` distinguishes a process from a later one with the same pid."""
 
@@ -96,6 +121,17 @@ def uptime_s() -> tuple[float, float]:
     """The time since boot, and the idle time of all CPUs together."""
     up, idle = read("", "uptime").split()
     return float(up), float(idle)
+
+
+def busy_ticks() -> int:
+    """The time since boot for which the CPUs were neither idle nor waiting for I/O, all together."""
+    user, nice, system, _, _, irq, softirq, steal = map(int, read("", "stat").split(maxsplit=9)[1:9])
+    return user + nice + system + irq + softirq + steal
+
+
+def thread_count() -> int:
+    """The number of threads on the host."""
+    return int(read("", "loadavg").split()[3].partition("/")[2])
 
 
 def cgroups(process: int | str) -> dict[str, str]:
@@ -140,3 +176,46 @@ def _unescape(text: str) -> str:
         for character in " \t\n,\\":  # the backslash comes last, or it would begin new escapes
             text = text.replace(f"\\{ord(character):03o}", character)
     return text
+
+
+class Device:
+    """A line of ``net/dev``: the counters of what a network device has received (rx) and transmitted (tx)."""
+
+    def __init__(self, line: str) -> None:
+        label, _, rest = line.partition(":")
+        self.name, numbers = label.strip(), [int(word) for word in rest.split()]
+        self.rx_bytes, self.rx_packets, self.rx_errors, self.rx_dropped = numbers[:4]
+        self.tx_bytes, self.tx_packets, self.tx_errors, self.tx_dropped = numbers[8:12]
+
+
+def network_devices(process: int | str) -> list[Device]:
+    """The devices in the network namespace of a process, without loopback."""
+    return [device for device in map(Device, _lines(read(process, "net/dev"))[2:]) if device.name != "lo"]
+
+
+class Route:
+    """A line of ``net/route``. ``is_connected``: it leads to a network on the device, without a gateway."""
+
+    def __init__(self, line: str) -> None:
+        self.device, destination, gateway, *_, mask, _, _, _ = _printable(line).split()
+        self.destination, self.prefix_length = int.from_bytes(_address(destination)), int(mask, 16).bit_count()
+        self.is_connected = self.prefix_length > 0 and not int(gateway, 16)
+
+
+def routes() -> list[Route]:
+    """The IPv4 routes of the main table in the network namespace of this thread."""
+    return [Route(line) for line in _lines(read("thread-self", "net/route"))[1:]]
+
+
+def sockets(process: int | str, table: str, state: str) -> "Iterator[tuple[bytes, int, int]]":
+    """The local address, the port and the inode of each socket that has ``state`` in a table such as ``tcp6``."""
+    with open(f"/proc/{process}/net/{table}") as lines:  # a busy host has too many to read them at once
+        for fields in map(str.split, lines):
+            if fields[3] == state:
+                address, _, port = fields[1].partition(":")
+                yield _address(address), int(port, 16), int(fields[9])
+
+
+def _address(digits: str) -> bytes:
+    """The kernel prints an address as 32-bit words in host byte order."""
+    return b"".join(int(digits[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(digits), 8))

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from ipaddress import IPv4Network, ip_address
 
-from knarr.linux.firewall.kernel import DEVICES, ROUTES
+from knarr.linux import procfs
+from knarr.linux.firewall.kernel import DEVICES
 
 log = logging.getLogger(__name__)
 
@@ -23,15 +24,11 @@ PACKET = struct.Struct("!HHBBH6s4s6s4s")
 
 def devices_of(address: str) -> list[str]:
     """The devices whose directly connected network contains the address."""
-    devices = []
-    for line in ROUTES.read_text().splitlines()[1:]:
-        device, destination, gateway, _, _, _, _, mask, *_ = line.split()
-        if gateway != "00000000" or mask == "00000000":
-            continue
-        network, bits = (socket.inet_ntoa(struct.pack("=I", int(text, 16))) for text in (destination, mask))
-        if ip_address(address) in IPv4Network(f"{network}/{bits}"):
-            devices.append(device)
-    return devices
+    return [
+        route.device
+        for route in procfs.routes()
+        if route.is_connected and ip_address(address) in IPv4Network((route.destination, route.prefix_length))
+    ]
 
 
 def announce(address: str) -> None:

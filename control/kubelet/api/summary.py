@@ -7,7 +7,6 @@ import os
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 from control.api.formats import times
@@ -17,6 +16,7 @@ from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.decisions.state import CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.node.machine import read_cpu, read_memory, read_processes
+from knarr.linux import procfs
 from protos.cri import runtime_pb2 as cri
 
 Fields = dict[str, Any]
@@ -37,7 +37,7 @@ class HostUsage:
     processes: tuple[int, int]
     """(free, maximum)."""
     disk: os.statvfs_result | None = None
-    devices: tuple[tuple[str, int, int, int, int], ...] = ()
+    devices: tuple[procfs.Device, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -87,7 +87,7 @@ class SummaryProvider:
         booted = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
         return HostUsage(
             self._kubelet.services.node.name, booted, cpu.at_ns, busy_ns, memory, read_processes(),
-            os.statvfs(root), read_devices(Path("/proc/net/dev").read_text()),
+            os.statvfs(root), tuple(procfs.network_devices("self")),
         )  # fmt: skip
 
     def _start_times(self) -> dict[str, float]:
@@ -129,13 +129,6 @@ def build(measured: Measurements, rates: Mapping[str, int]) -> Fields:
     return {"node": _node(measured.machine, rates), "pods": ordered}
 
 
-def read_devices(text: str) -> tuple[tuple[str, int, int, int, int], ...]:
-    """(name, rx bytes, rx errors, tx bytes, tx errors) of each network device in /proc/net/dev but loopback. Pure."""
-    rows = (line.partition(":") for line in text.splitlines()[2:])
-    numbers = ((name.strip(), [int(word) for word in rest.split()]) for name, _, rest in rows)
-    return tuple((name, at[0], at[2], at[8], at[10]) for name, at in numbers if name != "lo")
-
-
 def _node(machine: HostUsage, rates: Mapping[str, int]) -> Fields:
     at, (free, total), (pids, pids_max) = _time(machine.at_ns), machine.memory, machine.processes
     node: Fields = {
@@ -150,7 +143,10 @@ def _node(machine: HostUsage, rates: Mapping[str, int]) -> Fields:
     if machine.disk is not None:
         node["fs"] = {"time": at, **disk_fields(machine.disk)}
     if machine.devices:
-        interfaces = [_device(*device) for device in machine.devices]
+        interfaces = [
+            _device(device.name, device.rx_bytes, device.rx_errors, device.tx_bytes, device.tx_errors)
+            for device in machine.devices
+        ]
         node["network"] = {"time": at, **interfaces[0], "interfaces": interfaces}
     return node
 

@@ -4,21 +4,18 @@ Both are read only on request, for ``ctl why``.
 """
 
 import json
-import struct
+import socket
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from ipaddress import IPv4Address, IPv6Address, ip_address
-from pathlib import Path
+from ipaddress import IPv4Address
 
 from control.kubelet.cri.runtime import Runtime
 from knarr.linux import conntrack
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from knarr.linux.port_holder import read_servers
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import node_pb2 as pb
 
-LISTENING = {"TCP": "0A", "UDP": "07"}
-"""The state of a listening socket, as it appears in /proc/net."""
+PROTOCOLS = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 CALLERS_MAX = 50
 
 
@@ -32,26 +29,11 @@ async def process_of(runtime: Runtime, container_id: str) -> int:
 
 def sockets(pid: int) -> list[pb.Socket]:
     """The sockets that listen in the network of a process. Raises OSError if the process is gone."""
-    tables, listening = Path(f"/proc/{pid}/net"), list[pb.Socket]()
-    for protocol in LISTENING:
-        with (tables / protocol.lower()).open() as lines:
-            listening += parse_sockets(protocol, lines)
-        with suppress(FileNotFoundError), (tables / f"{protocol.lower()}6").open() as lines:  # IPv6 may be off
-            listening += parse_sockets(protocol, lines)
-    return listening
-
-
-def parse_sockets(protocol: str, lines: Iterable[str]) -> Iterator[pb.Socket]:
-    """The listening sockets in a table of /proc/net. An address consists of words in host byte order. Pure."""
-    for line in lines:
-        _, local, _, state, *_ = line.split()
-        if state == LISTENING[protocol]:
-            digits, port = local.split(":")
-            words = [int(digits[at : at + 8], 16) for at in range(0, len(digits), 8)]
-            address = ip_address(struct.pack(f"={len(words)}I", *words))
-            if isinstance(address, IPv6Address):
-                address = address.ipv4_mapped or address
-            yield pb.Socket(protocol=protocol, address=str(address), port=int(port, 16))
+    return [
+        pb.Socket(protocol=name, address=server.address, port=server.port)
+        for name, protocol in PROTOCOLS.items()
+        for server in read_servers(protocol, pid)
+    ]
 
 
 def callers(request: pb.CallersRequest) -> list[pb.Caller]:

@@ -77,9 +77,8 @@ def read_memory() -> tuple[int, int]:
 
 def read_processes() -> tuple[int, int]:
     """(free process ids, maximum number of process ids)."""
-    threads = int(_text("/proc/loadavg").split()[3].partition("/")[2])
     limit = int(_text("/proc/sys/kernel/pid_max"))
-    return max(limit - threads, 0), limit
+    return max(limit - procfs.thread_count(), 0), limit
 
 
 @dataclass(frozen=True)
@@ -91,10 +90,8 @@ class CpuTimes:
 
 
 def read_cpu() -> CpuTimes:
-    """CPU time used since boot: /proc/stat without idle and iowait."""
-    fields = [int(word) for word in _text("/proc/stat").splitlines()[0].split()[1:9]]
-    tick_ns = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
-    return CpuTimes((sum(fields) - fields[3] - fields[4]) * tick_ns, time.time_ns())
+    """CPU time used since boot."""
+    return CpuTimes(procfs.busy_ticks() * (1_000_000_000 // procfs.TICKS_PER_S), time.time_ns())
 
 
 def memory_used_bytes() -> int:

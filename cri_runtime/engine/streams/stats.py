@@ -3,7 +3,6 @@
 import os
 import pwd
 import time
-from pathlib import Path
 from typing import Any
 
 from cri_runtime.cgroups import Cgroups, Usage
@@ -13,10 +12,7 @@ from cri_runtime.engine.model.views import timestamp
 from knarr.linux import procfs
 from knarr.processes import subprocesses
 
-TICKS = os.sysconf("SC_CLK_TCK")
 TITLES = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]
-NETWORK_COLUMNS = {"bytes": 0, "packets": 1, "errors": 2, "dropped": 3}
-"""The receive columns of /proc/net/dev. The transmit columns are offset by eight."""
 IO_LISTS = (
     "io_service_bytes",
     "io_serviced",
@@ -42,7 +38,7 @@ def sample(cgroups: Cgroups, cgroup: str, pid: int, has_network: bool) -> dict[s
     blkio |= parse_io(read(f"{directory}/io.stat") if directory else "")
     limit = {"limit": counters["threads_max"]} if "threads_max" in counters else {}
     stats |= {"pids_stats": {"current": usage.pids, **limit}, "memory_stats": _memory(usage, counters)}
-    networks = parse_devices(read(f"/proc/{pid}/net/dev")) if has_network else {}
+    networks = _networks(pid) if has_network else {}
     return stats | ({"networks": networks} if networks else {})
 
 
@@ -94,17 +90,23 @@ def parse_io(text: str) -> dict[str, list[dict[str, Any]]]:
     return lists
 
 
-def parse_devices(text: str) -> dict[str, dict[str, int]]:
-    """Pure: the counters of each device in /proc/net/dev, without loopback."""
-    rows = {name.strip(): rest.split() for name, _, rest in (line.partition(":") for line in text.splitlines()[2:])}
+def _networks(pid: int) -> dict[str, dict[str, int]]:
+    try:
+        devices = procfs.network_devices(pid)
+    except OSError:
+        return {}
     return {
-        name: {
-            f"{direction}_{counter}": int(numbers[start + column])
-            for direction, start in (("rx", 0), ("tx", 8))
-            for counter, column in NETWORK_COLUMNS.items()
+        device.name: {
+            "rx_bytes": device.rx_bytes,
+            "rx_packets": device.rx_packets,
+            "rx_errors": device.rx_errors,
+            "rx_dropped": device.rx_dropped,
+            "tx_bytes": device.tx_bytes,
+            "tx_packets": device.tx_packets,
+            "tx_errors": device.tx_errors,
+            "tx_dropped": device.tx_dropped,
         }
-        for name, numbers in rows.items()
-        if name != "lo"
+        for device in devices
     }
 
 
@@ -135,11 +137,11 @@ def process_row(pid: int) -> list[str]:
     """A process as a row of ``ps -ef``; empty when it is gone. Source: proc(5)."""
     try:
         stat, cmdline, name = procfs.Stat(pid), procfs.command(pid).strip(), procfs.name(pid)
-        uid = Path(f"/proc/{pid}").stat().st_uid
+        uid = procfs.owner(pid)
     except OSError:
         return []
-    used = stat.cpu_ticks // TICKS
-    age = time.clock_gettime(time.CLOCK_BOOTTIME) - stat.started_ticks / TICKS
+    used = stat.cpu_ticks // procfs.TICKS_PER_S
+    age = time.clock_gettime(time.CLOCK_BOOTTIME) - stat.started_ticks / procfs.TICKS_PER_S
     started = time.localtime(time.time() - age)
     minutes, seconds = divmod(used, 60)
     return [

@@ -101,7 +101,7 @@ def _wait_for_exit(pid: int) -> None:
 def _shares_network_namespace(pid: int) -> bool:
     """Whether a process is in our network namespace, and so sees the same devices."""
     with suppress(OSError):
-        return Path(f"/proc/{pid}/ns/net").readlink() == Path("/proc/self/ns/net").readlink()
+        return procfs.namespace(pid, "net") == procfs.namespace("self", "net")
     return False
 
 

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency.clock import until_tick
-from knarr.linux import nft
+from knarr.linux import nft, procfs
 from knarr.linux.firewall import legacy, ruleset
 from knarr.linux.firewall.marks import accept
 from knarr.linux.firewall.packets import Packet
@@ -50,7 +50,6 @@ log = logging.getLogger(__name__)
 
 NFNLGRP_NFTABLES = 1 << 6
 LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
-ROUTES = Path("/proc/thread-self/net/route")
 STRUCTURE = frozenset({nft.NEWTABLE, nft.DELTABLE, nft.NEWCHAIN, nft.DELCHAIN, nft.NEWRULE, nft.DELRULE})
 """Messages about tables, chains and rules. Those about set elements are frequent, and ignored."""
 DEVICES = Path("/proc/sys/net/ipv4/conf")
@@ -124,11 +123,7 @@ def find_obstacles(packets: Sequence[Packet]) -> list[Obstacle]:
 
 def uplink() -> str:
     """Return the device of the default route; empty if there is none."""
-    for line in ROUTES.read_text().splitlines()[1:]:
-        device, destination, *_ = line.split()
-        if destination == "00000000":
-            return device
-    return ""
+    return next((route.device for route in procfs.routes() if route.destination == 0), "")
 
 
 def uplink_mtu() -> int:

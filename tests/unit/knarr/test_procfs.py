@@ -1,8 +1,10 @@
 """/proc as the kernel writes it, with names that confuse simple parsers."""
 
 import os
+import socket
 import subprocess
 import sys
+from ipaddress import IPv4Network
 
 import pytest
 
@@ -42,3 +44,24 @@ def test_a_mount_point_may_have_any_name(tmp_path) -> None:
         child.stdout.readline()
         (mount,) = (mount for mount in procfs.mounts(child.pid) if mount.target == str(target))
     assert (mount.filesystem, mount.source, mount.option("size"), mount.is_shared) == ("tmpfs", "my disk", "8k", False)
+
+
+def test_network_devices_are_counted_without_loopback() -> None:
+    device = procfs.Device("  eth0:" + " ".join(map(str, range(16))))
+    assert (device.rx_bytes, device.rx_packets, device.rx_errors, device.rx_dropped) == (0, 1, 2, 3)
+    assert (device.tx_bytes, device.tx_packets, device.tx_errors, device.tx_dropped) == (8, 9, 10, 11)
+    assert device.name == "eth0"
+    assert "lo" not in [device.name for device in procfs.network_devices("self")]
+
+
+@pytest.mark.parametrize(
+    ("network", "gateway", "is_connected"),
+    [("10.1.16.0/20", "0.0.0.0", True), ("10.2.0.0/16", "10.1.16.1", False), ("0.0.0.0/0", "0.0.0.0", False)],
+)
+def test_routes_are_in_host_byte_order(network: str, gateway: str, is_connected: bool) -> None:
+    expected = IPv4Network(network)
+    addresses = expected.network_address.packed, socket.inet_aton(gateway), expected.netmask.packed
+    words = (int.from_bytes(address, sys.byteorder) for address in addresses)
+    route = procfs.Route("br0 {:08X} {:08X} 0001 0 0 0 {:08X} 0 0 0".format(*words))
+    assert IPv4Network((route.destination, route.prefix_length)) == expected
+    assert (route.device, route.is_connected) == ("br0", is_connected)

@@ -6,10 +6,10 @@ import resource
 import sys
 from contextlib import suppress
 from functools import cached_property
-from pathlib import Path
 
 from ctl.local.doctor.facts.installation import Program
 from ctl.local.doctor.facts.kernel import PROC, read_sysctl
+from knarr.linux import procfs
 
 
 class Limits(Program):
@@ -31,10 +31,10 @@ class Limits(Program):
         if os.geteuid() != self.user:
             raise PermissionError(errno.EPERM, "root's files", "/proc/PID/fd")
         used = 0
-        for pid in self._pids:
+        for pid in procfs.pids():
             with suppress(OSError):
-                if pid.stat().st_uid == self.user:
-                    used += sum(link.readlink().name == "anon_inode:inotify" for link in (pid / "fd").iterdir())
+                if procfs.owner(pid) == self.user:
+                    used += sum(file == "anon_inode:inotify" for file in procfs.open_files(pid))
         return used
 
     @cached_property
@@ -56,7 +56,7 @@ class Limits(Program):
     @cached_property
     def threads_used(self) -> int:
         """The number of threads on the host."""
-        return int((PROC / "loadavg").read_text().split()[3].partition("/")[2])
+        return procfs.thread_count()
 
     @cached_property
     def threads_max(self) -> int:
@@ -78,16 +78,12 @@ class Limits(Program):
         return 0
 
     @cached_property
-    def _pids(self) -> list[Path]:
-        return [path for path in PROC.iterdir() if path.name.isdigit()]
-
-    @cached_property
     def programs(self) -> frozenset[str]:
         """The names of the processes in this network namespace. The kernel keeps 15 characters of each."""
         names = set()
-        for pid in self._pids:
+        for pid in procfs.pids():
             with suppress(OSError):
                 # Any user may stat this file, unlike ns/net, and each network namespace has its own.
-                if (pid / "net" / "dev").stat().st_ino == (PROC / "self" / "net" / "dev").stat().st_ino:
-                    names.add((pid / "comm").read_text().strip())
+                if (PROC / str(pid) / "net" / "dev").stat().st_ino == (PROC / "self" / "net" / "dev").stat().st_ino:
+                    names.add(procfs.name(pid))
         return frozenset(names)

@@ -76,13 +76,6 @@ def test_block_io_is_listed_by_device_and_direction() -> None:
     assert [row["value"] for row in lists["io_serviced_recursive"]] == [1, 2]
 
 
-def test_devices_are_counted_without_loopback() -> None:
-    numbers = " ".join(map(str, range(16)))
-    devices = stats.parse_devices(f"head\nhead\n    lo: {numbers}\n  eth0: {numbers}")
-    assert list(devices) == ["eth0"]
-    assert [devices["eth0"][name] for name in ("rx_bytes", "rx_dropped", "tx_bytes", "tx_errors")] == [0, 3, 8, 10]
-
-
 def test_the_output_of_ps_is_reduced_to_the_containers_processes() -> None:
     text = "USER PID COMMAND\nroot 1 init\nweb 71 sleep 9\n"
     assert stats.parse_ps(text, [71])["Processes"] == [["web", "71", "sleep 9"]]

@@ -13,7 +13,6 @@ from cri_runtime.pod.errors import InvalidConfig, WrongState
 from cri_runtime.pod.execs import RESPONSE_MAX, truncate_output
 from cri_runtime.pod.extensions import ExecOptions
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord, Status, decode_container, decode_sandbox, encode
-from cri_runtime.pod.stats import parse_devices
 from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
 from cri_runtime.pod.validate import validate_container, validate_sandbox
 from knarr.linux import resolver
@@ -238,11 +237,6 @@ def test_output_is_truncated_to_fit_in_a_response() -> None:
     assert [len(part) for part in truncate_output(big, b"err")] == [RESPONSE_MAX - 3, 3]
     assert [len(part) for part in truncate_output(big, big)] == [RESPONSE_MAX // 2, RESPONSE_MAX // 2]
     assert truncate_output(b"o", b"e") == (b"o", b"e")
-
-
-def test_network_devices_are_read() -> None:
-    lines = ["    lo: 9 9 0 0 0 0 0 0 9 9 0 0 0 0 0 0", "  eth0: 100 2 3 0 0 0 0 0 200 4 5 0 0 0 0 0"]
-    assert parse_devices(lines) == [("eth0", 100, 3, 200, 5)]
 
 
 # --- validation
