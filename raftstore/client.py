@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import grpc
 from google.protobuf.message import Message
@@ -27,6 +27,9 @@ from protos.etcd.kv_pb2 import Event
 from raftstore import errors
 from raftstore.namespace import Namespace, prefix_end
 from raftstore.server.errors import from_wire
+
+if TYPE_CHECKING:
+    from protos.calls_pb2 import StreamCall
 
 __all__ = ["Client", "compare_mod", "compare_version", "errors", "op_delete", "op_put", "op_range", "prefix_end"]
 
@@ -346,7 +349,7 @@ class Client:
         call = self._endpoint.watch.Watch(metadata=HAS_LEADER, wait_for_ready=len(self._endpoints) == 1)
         try:
             await call.write(pb.WatchRequest(create_request=self._add_namespace(create)))
-            while (response := await call.read()) is not grpc.aio.EOF:
+            while response := await call.read():
                 _raise_if_canceled(response)
                 yield self._strip_namespace(response)
         finally:
@@ -407,8 +410,7 @@ def _keep_alive_once(endpoint: _Endpoint) -> Callable[..., Awaitable[pb.LeaseKee
         call = endpoint.lease.LeaseKeepAlive(timeout=timeout)
         try:
             await call.write(request)
-            response: pb.LeaseKeepAliveResponse = await call.read()
-            if response is grpc.aio.EOF:
+            if not (response := await call.read()):
                 raise errors.Unavailable("the keepalive stream ended without a response")
             return response
         finally:
@@ -417,14 +419,14 @@ def _keep_alive_once(endpoint: _Endpoint) -> Callable[..., Awaitable[pb.LeaseKee
     return once
 
 
-async def _read_response(call: grpc.aio.StreamStreamCall, silence_s: float | None) -> pb.WatchResponse | None:
+async def _read_response(call: "StreamCall[pb.WatchResponse]", silence_s: float | None) -> pb.WatchResponse | None:
     """Return the next response of a watch; None if it ends, or nothing arrives for ``silence_s``."""
     try:
         async with asyncio.timeout(silence_s):
             response = await call.read()
     except TimeoutError:
         return None
-    return None if response is grpc.aio.EOF else response
+    return response or None
 
 
 def _advance(create: pb.WatchCreateRequest, response: pb.WatchResponse) -> None:

@@ -7,10 +7,10 @@ a second.
 import asyncio
 import json
 import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from urllib.parse import quote, urlencode
 
 import grpc
@@ -34,6 +34,10 @@ from protos.knarr.node_pb2_grpc import NodeStub
 if TYPE_CHECKING:
     import aiohttp
     from google.protobuf.message import Message
+
+    from protos.calls_pb2 import StreamCall
+
+T = TypeVar("T")
 
 CONNECT_S = 10.0
 EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "tty"}
@@ -125,18 +129,17 @@ class GrpcKubelet:
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
         """See Kubelet."""
-        response: pb.StatsResponse = await self.call("Stats", pb.StatsRequest(), timeout_s)
-        return response
+        return await self.call(lambda node: node.Stats(pb.StatsRequest(), timeout=timeout_s))
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
         """See Kubelet."""
-        response: pb.SpansResponse = await self.call("Spans", pb.SpansRequest(uid=uid), timeout_s)
+        response = await self.call(lambda node: node.Spans(pb.SpansRequest(uid=uid), timeout=timeout_s))
         return response.spans
 
-    async def call(self, rpc: str, request: "Message", timeout_s: float | None = None) -> Any:
-        """Call a unary RPC of node.proto. Raises ApiError."""
+    async def call(self, rpc: Callable[[NodeStub], Awaitable[T]]) -> T:
+        """The response to the unary call that ``rpc`` makes. Raises ApiError."""
         try:
-            return await getattr(self._unary, rpc)(request, timeout=timeout_s)
+            return await rpc(self._unary)
         except grpc.aio.AioRpcError as err:
             raise _to_api_error(err) from err
 
@@ -150,8 +153,8 @@ def _is_local(address: str) -> bool:
 
 
 async def _bidirectional(
-    call: grpc.aio.StreamStreamCall, first: "Message", rest: "AsyncIterator[Message]"
-) -> AsyncGenerator[Any, None]:
+    call: "StreamCall[T]", first: "Message", rest: "AsyncIterator[Message]"
+) -> AsyncGenerator[T, None]:
     """Send ``first`` and ``rest`` while yielding the responses; the node closes the stream."""
     sending = asyncio.create_task(_send(call, first, rest), name="relay-input")
     try:
@@ -161,7 +164,7 @@ async def _bidirectional(
         await cancel_and_wait(sending)
 
 
-async def _send(call: grpc.aio.StreamStreamCall, first: "Message", rest: "AsyncIterator[Message]") -> None:
+async def _send(call: "StreamCall[T]", first: "Message", rest: "AsyncIterator[Message]") -> None:
     try:
         await call.write(first)
         async for request in rest:
@@ -171,7 +174,7 @@ async def _send(call: grpc.aio.StreamStreamCall, first: "Message", rest: "AsyncI
         return  # the reading side reports the cause
 
 
-async def _write(call: grpc.aio.StreamStreamCall, request: "Message") -> None:
+async def _write(call: "StreamCall[T]", request: "Message") -> None:
     """Like ``call.write``, but keeps the call's status. Raises InternalError or InvalidStateError if it has ended.
 
     If the kubelet ends the call during a ``call.write``, grpc replaces its status with "Internal error from Core".
@@ -185,7 +188,7 @@ async def _write(call: grpc.aio.StreamStreamCall, request: "Message") -> None:
         await asyncio.sleep(0)  # a write that fits the window does not wait, and would keep the responses unread
 
 
-async def _responses(call: grpc.aio.UnaryStreamCall | grpc.aio.StreamStreamCall) -> AsyncGenerator[Any, None]:
+async def _responses(call: "StreamCall[T]") -> AsyncGenerator[T, None]:
     """The responses of a kubelet."""
     try:
         async for message in call:

@@ -1,14 +1,13 @@
 """The client methods for history, explanations and traces (protos/knarr/insight.proto)."""
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from control.api.errors import NotImplementedYet
 from control.client.calls import Calls
 
 if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
     from protos.knarr import insight_pb2 as pb
+    from protos.knarr.cluster_pb2_grpc import ClusterStub
 
 SUBJECTS = {"Why": "this explanation", "Tree": "this tree", "Trace": "a trace"}
 
@@ -24,38 +23,31 @@ def unsupported(rpc: str) -> NotImplementedYet:
 class Insight(Calls):
     """Only knarr's apiserver implements these calls. With other servers they raise NotImplementedYet."""
 
-    async def _query(self, name: str, request: "Message") -> Any:
-        method = getattr(self._stub, name, None)
-        if method is None:
-            raise unsupported(name)
-        return await self._call(method, request)
+    def _stub_with(self, rpc: str) -> "ClusterStub":
+        if getattr(self._stub, rpc, None) is None:
+            raise unsupported(rpc)
+        return self._stub
 
     async def moment(self, request: "pb.MomentRequest") -> "pb.Moment":
         """The store's version at a point in time. Raises Expired if it has been compacted."""
-        response: pb.Moment = await self._query("Moment", request)
-        return response
+        return await self._call(self._stub_with("Moment").Moment, request)
 
     async def history(self, request: "pb.HistoryRequest") -> "pb.HistoryResponse":
         """The versions of an object, which may have been deleted. Raises NotFound if it never existed."""
-        response: pb.HistoryResponse = await self._query("History", request)
-        return response
+        return await self._call(self._stub_with("History").History, request)
 
     async def changes(self, request: "pb.ChangesRequest") -> "pb.ChangesResponse":
         """The most recent writes to all objects."""
-        response: pb.ChangesResponse = await self._query("Changes", request)
-        return response
+        return await self._call(self._stub_with("Changes").Changes, request)
 
     async def why(self, request: "pb.WhyRequest") -> "pb.WhyResponse":
         """Explain the state of an object, or why a user is not authorized for an action."""
-        response: pb.WhyResponse = await self._query("Why", request)
-        return response
+        return await self._call(self._stub_with("Why").Why, request)
 
     async def tree(self, request: "pb.TreeRequest") -> "pb.TreeResponse":
         """The objects that an object owns or routes to."""
-        response: pb.TreeResponse = await self._query("Tree", request)
-        return response
+        return await self._call(self._stub_with("Tree").Tree, request)
 
     async def trace(self, request: "pb.TraceRequest") -> "pb.TraceResponse":
         """The spans of all services for a pod, or for the newest pod of a workload."""
-        response: pb.TraceResponse = await self._query("Trace", request)
-        return response
+        return await self._call(self._stub_with("Trace").Trace, request)

@@ -11,11 +11,10 @@ from control.client.messages import delete_options, pack, type_of, unpack
 from knarr.rpc.blocking_client import failure_of
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.knarr import cluster_pb2 as pb
-from protos.knarr.stream_pb2 import LogChunk, LogRequest
+from protos.knarr.stream_pb2 import LogChunk, LogRequest, PortForwardResponse, StreamResponse
 
 if TYPE_CHECKING:
-    import grpc
-
+    from protos.calls_pb2 import StreamCall
     from protos.k8s.authentication_v1_pb2 import TokenRequest
 
 
@@ -65,15 +64,15 @@ class Subresources(Calls):
         async for chunk in self._stream(self._stub.Log(request, metadata=self._metadata)):
             yield chunk
 
-    def exec(self) -> "grpc.aio.StreamStreamCall":
+    def exec(self) -> "StreamCall[StreamResponse]":
         """A grpc stream-stream call of ExecRequest and StreamResponse. It raises errors of grpc, see ``api_error``."""
         return self._stub.Exec(metadata=self._metadata)
 
-    def attach(self) -> "grpc.aio.StreamStreamCall":
+    def attach(self) -> "StreamCall[StreamResponse]":
         """A grpc stream-stream call of AttachRequest and StreamResponse."""
         return self._stub.Attach(metadata=self._metadata)
 
-    def port_forward(self) -> "grpc.aio.StreamStreamCall":
+    def port_forward(self) -> "StreamCall[PortForwardResponse]":
         """A grpc stream-stream call of PortForwardRequest and PortForwardResponse: one TCP connection."""
         return self._stub.PortForward(metadata=self._metadata)
 

@@ -2,9 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Protocol
-
-from google.protobuf.message import Message
+from typing import TYPE_CHECKING, Protocol
 
 from control.api import errors, meta
 from control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
@@ -33,7 +31,7 @@ class Kubelets(Protocol):
     def call(self) -> "NodeCall":
         """``await call(node, rpc, request)`` returns the response of one node. Raises ApiError."""
 
-    async def call_each(self, nodes: Sequence[Node], rpc: str, request: Message) -> list[Any]:
+    async def callers(self, nodes: Sequence[Node], request: node_pb2.CallersRequest) -> list[node_pb2.CallersResponse]:
         """The responses of those nodes that respond in time."""
 
 
@@ -96,7 +94,7 @@ async def _callers(service: Service, nodes: Sequence[Node], kubelets: Kubelets) 
         address for address in (*service.spec.clusterIPs, *service.spec.externalIPs, *balancer_ips) if "." in address
     ]
     hosts = [*{host_address(node): node for node in nodes}.values()][:HOSTS_MAX]
-    responses = await kubelets.call_each(hosts, "Callers", node_pb2.CallersRequest(addresses=addresses))
+    responses = await kubelets.callers(hosts, node_pb2.CallersRequest(addresses=addresses))
     return [caller for response in responses for caller in response.callers] if responses else None
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ctl.lib.errors import CtlError
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from protos.cri import runtime_pb2 as pb
 
 
-def filter_images(images: Sequence[Any], conditions: Sequence[str]) -> list[Any]:
+def filter_images(images: Sequence[pb.Image], conditions: Sequence[str]) -> list[pb.Image]:
     """The images that meet every condition. Raises CtlError."""
     matches = list(images)
     for condition in conditions:
@@ -28,11 +28,11 @@ def filter_images(images: Sequence[Any], conditions: Sequence[str]) -> list[Any]
     return matches
 
 
-def _filter_dangling(images: list[Any], value: str) -> list[Any]:
+def _filter_dangling(images: list[pb.Image], value: str) -> list[pb.Image]:
     return [image for image in images if value == ("false" if image.repo_tags else "true")]
 
 
-def _reference(images: list[Any], value: str) -> list[Any]:
+def _reference(images: list[pb.Image], value: str) -> list[pb.Image]:
     try:
         pattern = re.compile(value)
     except re.error as err:
@@ -40,11 +40,11 @@ def _reference(images: list[Any], value: str) -> list[Any]:
     return [image for image in images if pattern.search(_name(image))]
 
 
-def _since(images: list[Any], value: str) -> list[Any]:
+def _since(images: list[pb.Image], value: str) -> list[pb.Image]:
     return list(takewhile(lambda image: not _matches_reference(image, value), images))
 
 
-def _before(images: list[Any], value: str) -> list[Any]:
+def _before(images: list[pb.Image], value: str) -> list[pb.Image]:
     return _since(images[::-1], value)[::-1]
 
 
@@ -60,7 +60,7 @@ def _matches_reference(image: pb.Image, value: str) -> bool:
     return bool(image.id.startswith(value) or image.id.removeprefix("sha256:").startswith(value))
 
 
-FILTERS: dict[str, Callable[[list[Any], str], list[Any]]] = {
+FILTERS: dict[str, Callable[[list[pb.Image], str], list[pb.Image]]] = {
     "dangling": _filter_dangling,
     "reference": _reference,
     "since": _since,

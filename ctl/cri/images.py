@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ctl.cri import options
 from ctl.cri.client import Cri, cri_command
@@ -60,7 +60,7 @@ async def images(
         cli.echo(formatting.table([header, *rows]), nl=False)
 
 
-async def find_images(cri: Cri, repository: str = "") -> list[Any]:
+async def find_images(cri: Cri, repository: str = "") -> list[pb.Image]:
     """The runtime's images, sorted by name and optionally limited to ``repository``. Raises CtlError."""
     from protos.cri import runtime_pb2 as pb
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 
 from ctl.cri import options
 from ctl.cri.client import Cri, cri_command
@@ -17,6 +17,7 @@ from ctl.lib.printing import formatting
 if TYPE_CHECKING:
     from protos.cri import runtime_pb2 as pb
 
+Stats = TypeVar("Stats", "pb.ContainerStats", "pb.PodSandboxStats")
 CONTAINER_COLUMNS = ("CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP")
 POD_COLUMNS = ("POD", "POD ID", "CPU %", "MEM")
 CLEAR_SCREEN = "\033[2J\033[H"
@@ -46,7 +47,7 @@ async def stats(
 
     stats_filter = pb.ContainerStatsFilter(id=container or by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
 
-    async def sample() -> list[Any]:
+    async def sample() -> list[pb.ContainerStats]:
         rpc = cri.runtime.ListContainerStats(pb.ListContainerStatsRequest(filter=stats_filter))
         return sorted((await cri.call(rpc, "listing container stats")).stats, key=lambda item: item.attributes.id)
 
@@ -80,7 +81,7 @@ async def statsp(
 
     stats_filter = pb.PodSandboxStatsFilter(id=pod or by_id, label_selector=labels_of(labels))
 
-    async def sample() -> list[Any]:
+    async def sample() -> list[pb.PodSandboxStats]:
         rpc = cri.runtime.ListPodSandboxStats(pb.ListPodSandboxStatsRequest(filter=stats_filter))
         return sorted((await cri.call(rpc, "listing pod sandbox stats")).stats, key=lambda item: item.attributes.id)
 
@@ -92,10 +93,10 @@ async def statsp(
 
 
 async def _display(
-    sample: Callable[[], Awaitable[list[Any]]],
-    usage: Callable[[Any], Any],
+    sample: Callable[[], Awaitable[list[Stats]]],
+    usage: Callable[[Stats], pb.ContainerStats | pb.LinuxPodSandboxStats],
     columns: tuple[str, ...],
-    row: Callable[[Any, float], tuple[str, ...]],
+    row: Callable[[Stats, float], tuple[str, ...]],
     every: bool,
     seconds: float,
     watch: bool,

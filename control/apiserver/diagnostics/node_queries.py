@@ -24,6 +24,7 @@ from control.insight.cluster_view import TOPICS, ClusterView, NodeQuery, log_lin
 from control.insight.node_queries import QUERIES_MAX, QUERY_TIMEOUT_S, ROUNDS, node_of, run_query, timeout_of
 from knarr.concurrency.offload import compute
 from protos.k8s.core_v1_pb2 import Node
+from protos.knarr import node_pb2
 
 T = TypeVar("T")
 
@@ -85,14 +86,14 @@ class _GrpcKubelets:
     async def call(self, node: Node, rpc: str, request: Message, timeout_s: float | None = None) -> Any:
         if not isinstance(kubelet := _kubelet(self._registry, node), GrpcKubelet):
             raise errors.Unavailable("the node does not run knarr's kubelet")
-        return await kubelet.call(rpc, request, timeout_s)
+        return await kubelet.call(lambda stub: getattr(stub, rpc)(request, timeout=timeout_s))
 
-    async def call_each(self, nodes: Sequence[Node], rpc: str, request: Message) -> list[Any]:
+    async def callers(self, nodes: Sequence[Node], request: node_pb2.CallersRequest) -> list[node_pb2.CallersResponse]:
         responses = []
 
         async def fetch(node: Node) -> None:
             with suppress(errors.ApiError):
-                responses.append(await self.call(node, rpc, request, QUERY_TIMEOUT_S - 1))
+                responses.append(await self.call(node, "Callers", request, QUERY_TIMEOUT_S - 1))
 
         await asyncio.gather(*map(fetch, nodes))
         return responses

@@ -147,19 +147,19 @@ class NodeService(node_pb2_grpc.NodeServicer):
         await self._authorize(context)
         return node_pb2.SpansResponse(spans=self.runtime.spans.of(request.uid))
 
-    async def Sockets(self, request: pb.ContainerRef, context: grpc.aio.ServicerContext) -> Any:
+    async def Sockets(self, request: pb.ContainerRef, context: grpc.aio.ServicerContext) -> Message:
         """The sockets that listen in a container's network."""
         return await self._diagnose("Sockets", request, context)
 
-    async def Probe(self, request: node_pb2.ProbeRequest, context: grpc.aio.ServicerContext) -> Any:
+    async def Probe(self, request: node_pb2.ProbeRequest, context: grpc.aio.ServicerContext) -> Message:
         """Connect to a pod or a Service."""
         return await self._diagnose("Probe", request, context)
 
-    async def Inspect(self, request: node_pb2.InspectRequest, context: grpc.aio.ServicerContext) -> Any:
+    async def Inspect(self, request: node_pb2.InspectRequest, context: grpc.aio.ServicerContext) -> Message:
         """What the newest instance of a container was created from."""
         return await self._diagnose("Inspect", request, context)
 
-    async def Callers(self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext) -> Any:
+    async def Callers(self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext) -> Message:
         """The clients that have recently connected to the given addresses."""
         return await self._diagnose("Callers", request, context)
 

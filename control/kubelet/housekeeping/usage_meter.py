@@ -10,7 +10,6 @@ import os
 import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any
 
 from control.kubelet.cri import cgroups
 from control.kubelet.cri.runtime import Runtime
@@ -40,7 +39,7 @@ class UsageMeter:
         sizes = await asyncio.to_thread(disk_usage, paths)
         return {subject.uid: self._usage(subject, stats, sizes) for subject in known}
 
-    async def _stats(self, labels: dict[str, str]) -> list[Any]:
+    async def _stats(self, labels: dict[str, str]) -> list[cri.ContainerStats]:
         request = cri.ListContainerStatsRequest(filter=cri.ContainerStatsFilter(label_selector=labels))
         return list((await self._runtime.call("ListContainerStats", request)).stats)
 
@@ -54,7 +53,7 @@ class UsageMeter:
             ("log", container.name): Path(container.log_path).parent for container in known if container.log_path
         }
 
-    def _usage(self, subject: PodState, stats: list[Any], sizes: Mapping[Path, Space]) -> PodUsage:
+    def _usage(self, subject: PodState, stats: list[cri.ContainerStats], sizes: Mapping[Path, Space]) -> PodUsage:
         paths = self._directories(subject)
         containers = {}
         for row in stats:

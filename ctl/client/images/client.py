@@ -14,19 +14,19 @@ _CONTRACT = load_protos(images_plain_pb2)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
+    from protos.calls_pb2 import StreamCall
     from protos.knarr import images_pb2 as pb
+    from protos.knarr.images_pb2_grpc import ImagesStub
 else:
-    pb = _CONTRACT
+    pb, ImagesStub = _CONTRACT, object
 
 __all__ = ["images_at", "pb"]
 
 
-class _Images(Service):
+class _Images(Service, ImagesStub):
     """The client. A pull without a login gets the stored login for the image's registry."""
 
-    def Pull(self, request: pb.PullRequest) -> object:
+    def Pull(self, request: pb.PullRequest, /, **options: object) -> StreamCall[pb.Progress]:
         """See images.proto."""
         if "auth" not in vars(request):
             from ctl.client.images.credentials import find_login
@@ -34,9 +34,10 @@ class _Images(Service):
             login = find_login(request.image)
             if login is not None:
                 request.auth = pb.Auth(**vars(login))
-        return self.__getattr__("Pull")(request)
+        call: StreamCall[pb.Progress] = self.__getattr__("Pull")(request, **options)
+        return call
 
 
-def images_at(endpoint: str) -> Any:
+def images_at(endpoint: str) -> _Images:
     """A client of the image service at ``endpoint``. The caller closes it."""
     return _Images(endpoint, _CONTRACT.services["Images"])

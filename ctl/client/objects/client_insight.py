@@ -120,11 +120,11 @@ class _NodeProxy:
         except errors.NotFound as err:
             raise errors.Unavailable("the node runs an older version of knarr") from err
 
-    async def call_each(self, nodes: Sequence[Node], rpc: str, request: Message) -> list[Any]:
+    async def callers(self, nodes: Sequence[Node], request: node_pb2.CallersRequest) -> list[node_pb2.CallersResponse]:
         responses = []
         for node in nodes:
             with suppress(errors.ApiError):
-                responses.append(await self.call(node, rpc, request))
+                responses.append(await self.call(node, "Callers", request))
         return responses
 
 

@@ -1,8 +1,7 @@
 """Finds the port of a pod, and forwards a connection to it."""
 
 import asyncio
-
-import grpc
+from typing import TYPE_CHECKING
 
 from control.client import Client
 from ctl.client.objects.resources import one_object
@@ -10,6 +9,9 @@ from ctl.lib.errors import CtlError
 from knarr.concurrency.tasks import cancel_and_wait
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
+
+if TYPE_CHECKING:
+    from protos.calls_pb2 import StreamCall
 
 CHUNK_BYTES = 32 << 10
 
@@ -47,7 +49,7 @@ def _find_named_port(pod: core.Pod, name: str) -> int | None:
 
 
 async def splice(
-    call: grpc.aio.StreamStreamCall,
+    call: "StreamCall[stream.PortForwardResponse]",
     pod: core.Pod,
     port: int,
     reader: asyncio.StreamReader,
@@ -66,7 +68,7 @@ async def splice(
         call.cancel()
 
 
-async def _upload(call: grpc.aio.StreamStreamCall, reader: asyncio.StreamReader) -> None:
+async def _upload(call: "StreamCall[stream.PortForwardResponse]", reader: asyncio.StreamReader) -> None:
     while data := await reader.read(CHUNK_BYTES):
         await call.write(stream.PortForwardRequest(data=data))
     await call.write(stream.PortForwardRequest(closed=True))

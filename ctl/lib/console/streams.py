@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from contextlib import aclosing
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import grpc
 
@@ -13,6 +13,9 @@ from ctl.lib.errors import CtlError
 from knarr.concurrency.tasks import cancel_and_wait
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
+
+if TYPE_CHECKING:
+    from protos.calls_pb2 import StreamCall
 
 RUNNING_DEADLINE_S = 60.0
 STDIN, STDOUT, STDERR = 0, 1, 2
@@ -85,9 +88,9 @@ def _target(pod: core.Pod, container: str) -> stream.ContainerRef:
 
 async def _run_session(
     client: Client,
-    call: grpc.aio.StreamStreamCall,
+    call: "StreamCall[stream.StreamResponse]",
     request: type[stream.ExecRequest] | type[stream.AttachRequest],
-    first: Any,
+    first: stream.ExecRequest | stream.AttachRequest,
     stdin: bool,
     tty: bool,
     stays: bool = False,
@@ -104,7 +107,7 @@ async def _run_session(
 
 
 async def _until_exit(
-    call: grpc.aio.StreamStreamCall,
+    call: "StreamCall[stream.StreamResponse]",
     request: type[stream.ExecRequest] | type[stream.AttachRequest],
     stdin: bool,
     tty: bool,
@@ -135,7 +138,9 @@ def _exit_code(status: stream.Exit) -> int:
 
 
 async def _send_input(
-    call: grpc.aio.StreamStreamCall, request: type[stream.ExecRequest] | type[stream.AttachRequest], stays: bool
+    call: "StreamCall[stream.StreamResponse]",
+    request: type[stream.ExecRequest] | type[stream.AttachRequest],
+    stays: bool,
 ) -> None:
     async for chunk in read_input(STDIN):
         await call.write(request(stdin=chunk))
@@ -144,7 +149,7 @@ async def _send_input(
 
 
 async def _send_sizes(
-    call: grpc.aio.StreamStreamCall, request: type[stream.ExecRequest] | type[stream.AttachRequest]
+    call: "StreamCall[stream.StreamResponse]", request: type[stream.ExecRequest] | type[stream.AttachRequest]
 ) -> None:
     async for size in window_sizes(STDOUT):
         await call.write(request(resize=stream.TerminalSize(width=size.width, height=size.height)))

@@ -72,7 +72,7 @@ async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
             call = NodeStub(channel).Image(ImageRequest(reference=name))
             try:
                 chunk = await asyncio.wait_for(call.read(), RESPONSE_TIMEOUT_S)
-                while chunk is not grpc.aio.EOF:
+                while chunk:
                     archive.write(chunk.data)
                     chunk = await call.read()
             except (grpc.aio.AioRpcError, TimeoutError) as err:

@@ -10,9 +10,9 @@ import json
 import re
 import socket
 import threading
-from collections.abc import Awaitable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from ctl.client.context import Context
 from ctl.client.images.client import images_at, pb
@@ -20,6 +20,9 @@ from ctl.lib.errors import CtlError, RpcErrorTranslator, fail
 from knarr.containers.image_names import familiar, split_name
 from knarr.containers.image_replication import is_knarr_runtime, replicate_images
 from knarr.rpc.blocking_client import CallFailed, run_blocking
+
+if TYPE_CHECKING:
+    from protos.knarr.images_pb2_grpc import ImagesStub
 
 ID_LENGTH = 12
 _NO_IMAGE = ("NOT_FOUND", "INVALID_ARGUMENT", "DATA_LOSS")
@@ -74,8 +77,8 @@ class Images:
         name = f"{draft}-{image.id.partition(':')[2][:ID_LENGTH]}"
         for endpoint in (self._endpoint, *self._context.neighbors()):
             if is_knarr_runtime(endpoint) or endpoint == self._endpoint:
-                _call(endpoint, "Tag", pb.TagRequest(source=image.id, target=name))
-                _call(endpoint, "Remove", pb.RemoveRequest(image=draft, untag=True))
+                _call(endpoint, lambda stub: stub.Tag, pb.TagRequest(source=image.id, target=name))
+                _call(endpoint, lambda stub: stub.Remove, pb.RemoveRequest(image=draft, untag=True))
             else:
                 with RpcErrorTranslator(self._endpoint):
                     run_blocking(replicate_images(self._endpoint, [endpoint], [name]))
@@ -89,13 +92,17 @@ class Images:
         kept = {familiar(name.partition("@")[0]) for name in used}
         for endpoint in (self._endpoint, *filter(is_knarr_runtime, self._context.neighbors())):
             with suppress(CtlError):
-                images = _call(endpoint, "List", pb.ListRequest()).images
+                images = _call(endpoint, lambda stub: stub.List, pb.ListRequest()).images
                 names = [name for image in images if image.id not in used for name in image.repo_tags]
                 for match in filter(None, map(_PINNED.fullmatch, names)):
                     name, owner = match[0], match["owner"]
                     if familiar(name) not in kept and (owner == self._owner or not _is_protected(owner)):
                         with suppress(CtlError):
-                            _call(endpoint, "Remove", pb.RemoveRequest(image=name, force=owner == deleted_owner))
+                            _call(
+                                endpoint,
+                                lambda stub: stub.Remove,
+                                pb.RemoveRequest(image=name, force=owner == deleted_owner),
+                            )
 
     def record_build(self, name: str) -> None:
         """Remember that this process built the image ``name``. Any thread may call it."""
@@ -110,7 +117,7 @@ class Images:
         if self._replaced:
             for endpoint in (self._endpoint, *self._context.neighbors()):
                 with suppress(CtlError):
-                    _call(endpoint, "Prune", pb.PruneRequest(images=sorted(self._replaced)))
+                    _call(endpoint, lambda stub: stub.Prune, pb.PruneRequest(images=sorted(self._replaced)))
         with self._lock, suppress(CtlError):  # the next call tries again
             self._replaced = set(filter(self.find, self._replaced))
 
@@ -118,7 +125,7 @@ class Images:
 def inspect_image(endpoint: str, name: str) -> "pb.InspectResponse | None":
     """The details of an image; None if there is none. Raises CtlError if that is not known."""
     try:
-        response: pb.InspectResponse = _call(endpoint, "Inspect", pb.InspectRequest(image=name))
+        response = _call(endpoint, lambda stub: stub.Inspect, pb.InspectRequest(image=name))
     except CtlError as err:
         if isinstance(err.__cause__, CallFailed) and err.__cause__.code in _NO_IMAGE:
             return None
@@ -136,12 +143,13 @@ def _is_protected(owner: str) -> bool:
         return probe.connect_ex(_address(owner)) == 0
 
 
-def _call(endpoint: str, method: str, request: object) -> Any:
-    with RpcErrorTranslator(endpoint), images_at(endpoint) as images:
-        return run_blocking(_result(getattr(images, method)(request)))
-
-
+Request = TypeVar("Request")
 T = TypeVar("T")
+
+
+def _call(endpoint: str, method: "Callable[[ImagesStub], Callable[[Request], Awaitable[T]]]", request: Request) -> T:
+    with RpcErrorTranslator(endpoint), images_at(endpoint) as images:
+        return run_blocking(_result(method(images)(request)))
 
 
 async def _result(call: Awaitable[T]) -> T:
