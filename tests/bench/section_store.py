@@ -19,10 +19,10 @@ from protos.etcd import rpc_pb2, rpc_pb2_grpc
 NAME = "store"
 CLIENTS = (1, 64)
 WATCHERS = (1, 1000)
-SIZES = (1, 3)
-SIZES = range(100, 4001, 100)
+MEMBERS = (1, 3)
+VALUE_BYTES = range(100, 4001, 100)
 """From a lease to a pod."""
-VALUES = [random.Random(size).randbytes(size) for size in SIZES]
+VALUES = [random.Random(size).randbytes(size) for size in VALUE_BYTES]
 KEYS = 10_000
 MEMORY_KEYS = 100_000
 PROGRAMS = {"ours": [PYTHON, "-m", "raftstore"], "peer": ["etcd", "--log-level", "error"]}
@@ -48,13 +48,13 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Store",
         facts=(
-            f"Without TLS on loopback, random values of {SIZES[0]} to {SIZES[-1]:,} bytes, {KEYS:,} keys, "
+            f"Without TLS on loopback, random values of {VALUE_BYTES[0]} to {VALUE_BYTES[-1]:,} bytes, {KEYS:,} keys, "
             "the data of all members on the "
             "same disk. Every put is on the disks of a majority before it is acknowledged. With three members, the "
             "leader gets all requests. Both have their default settings, which include no rate limit."
         ),
     )
-    for size in SIZES:
+    for size in MEMBERS:
         section.rows += _measure_size(size, rounds, seconds)
     section.rows += _memory_rows()
     return section
