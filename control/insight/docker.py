@@ -82,7 +82,7 @@ def _is_starting(container: Container) -> bool:
     if not container.is_running or container.details["RestartCount"]:
         return False
     is_silent = bool(container.published) and container.sockets == [] and container.uptime_s < REACTION_S
-    return is_silent or (container.state.get("Health") or {}).get("Status") == "starting"
+    return is_silent or container.health == "starting"
 
 
 def _healthy(container: Container) -> str:
@@ -90,9 +90,8 @@ def _healthy(container: Container) -> str:
     if _is_starting(container) and not state.get("Health"):
         return "is starting: its program listens on no port yet"
     if container.is_running:
-        health = (state.get("Health") or {}).get("Status", "")
         return "is running" + {"healthy": " and healthy", "starting": ", and its health check has not passed yet"}.get(
-            health, ""
+            container.health, ""
         )
     if state["Status"] == "exited" and state["ExitCode"]:
         return f"was stopped or killed (exit code {state['ExitCode']})"
@@ -128,10 +127,10 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
         return f"is crash-looping ({count(restarts, 'restart')})", steps
     if state["Status"] in ("exited", "dead") and code not in STOPPED_CODES:
         return f"exited with code {code}{meaning}", steps
-    health = state.get("Health") or {}
-    if container.is_running and health.get("Status") == "unhealthy":
-        last = (health.get("Log") or [{}])[-1]
-        detail = error_line(last.get("Output", "")) or f"exit code {last.get('ExitCode')}"
+    if container.is_running and container.health == "unhealthy":
+        detail = "no result was recorded"
+        if results := state["Health"].get("Log"):
+            detail = error_line(results[-1].get("Output", "")) or f"exit code {results[-1].get('ExitCode')}"
         if re.search(r"not found$|no such program", detail):
             steps.insert(0, container.edit("install that program in the image, or change the health check"))
         elif container.sockets is not None and re.search("refused", detail, re.IGNORECASE):

@@ -4,10 +4,10 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from shlex import quote
-from typing import Any
 
 from control.insight.formatting import Finding, Step
 from control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
+from knarr.containers.docker_responses import ContainerDetails, ContainerState, Endpoint, ImageConfig
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr.node_pb2 import DeniedFile, InspectResponse
 
@@ -19,7 +19,7 @@ TMPFS = "a tmpfs"
 class Container:
     """``details`` is the response to ``GET /containers/ID/json``."""
 
-    details: Mapping[str, Any]
+    details: ContainerDetails
     log: Sequence[str] = ()
     sockets: Sequence[tuple[str, int]] | None = None
     """The addresses and TCP ports that it listens on; None if they are not known."""
@@ -27,26 +27,32 @@ class Container:
     is_image_replaced: bool = False
     facts: InspectResponse | None = None
     """What the runtime has found out about its files."""
-    image_config: Mapping[str, Any] = field(default_factory=dict)
+    image_config: ImageConfig = field(default_factory=ImageConfig)
     """The field ``Config`` of its image."""
 
     @property
     def name(self) -> str:
         """The name, without the API's leading slash."""
-        return str(self.details["Name"]).removeprefix("/")
+        return self.details["Name"].removeprefix("/")
 
     @property
-    def state(self) -> Mapping[str, Any]:
+    def state(self) -> ContainerState:
         """The field ``State``."""
-        return dict(self.details["State"])
+        return self.details["State"]
 
     @property
     def is_running(self) -> bool:
         """Whether its program runs now."""
-        return bool(self.state["Status"] == "running")
+        return self.state["Status"] == "running"
 
     @property
-    def networks(self) -> Mapping[str, Any]:
+    def health(self) -> str:
+        """The status of its health check; empty if it has none."""
+        health = self.state.get("Health")
+        return health.get("Status", "") if health else ""
+
+    @property
+    def networks(self) -> Mapping[str, Endpoint]:
         """Its endpoints, by the name of the network."""
         return dict(self.details["NetworkSettings"].get("Networks") or {})
 

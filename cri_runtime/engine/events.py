@@ -10,11 +10,12 @@ from collections import deque
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import cast
 
 from cri_runtime.engine import stored
 from cri_runtime.engine.errors import Unavailable
 from cri_runtime.engine.filters import Filters
+from knarr.containers.docker_responses import Actor, Event, LegacyEventFields
 from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)
@@ -38,8 +39,6 @@ KINDS = (
     "config",
 )
 FILTERS = (*KINDS, "event", "label", "type", "scope")
-
-Event = dict[str, Any]
 
 
 class Events:
@@ -66,12 +65,19 @@ class Events:
     def publish(self, kind: str, action: str, id: str, attributes: Mapping[str, str], at_ns: int = 0) -> None:
         """Record that ``action`` has happened to the object ``id`` of a ``kind``, now or ``at_ns``."""
         at_ns = at_ns or time.time_ns()
-        event: Event = {"status": action, "id": id} if kind in ("container", "image") else {}
+        legacy: LegacyEventFields = {"status": action, "id": id} if kind in ("container", "image") else {}
         if kind == "container":
-            event["from"] = attributes.get("image", "")
-        actor = {"ID": id, "Attributes": dict(sorted(attributes.items()))}
-        event |= {"Type": kind, "Action": action, "Actor": actor, "scope": "local"}
-        event |= {"time": at_ns // 10**9, "timeNano": at_ns}
+            legacy["from"] = attributes.get("image", "")
+        actor: Actor = {"ID": id, "Attributes": dict(sorted(attributes.items()))}
+        event: Event = {
+            **legacy,
+            "Type": kind,
+            "Action": action,
+            "Actor": actor,
+            "scope": "local",
+            "time": at_ns // 10**9,
+            "timeNano": at_ns,
+        }
         self._append(stored.encode(event) + "\n")
         for queue in list(self._queues):
             if queue.qsize() >= UNREAD_MAX:
@@ -103,7 +109,7 @@ class Events:
         try:
             yield None
             for line in past:
-                old = stored.decode(line, self._path)
+                old = cast(Event, stored.decode(line, self._path))  # publish() wrote it
                 if (since_ns or 0) <= old["timeNano"] <= (until_ns or old["timeNano"]):
                     yield old
             while (
@@ -127,7 +133,7 @@ def matches_filters(event: Event, filters: Filters) -> bool:
     image = name if kind == "image" else actor["Attributes"].get("image", "")
 
     def matches_actor(value: str) -> bool:
-        return bool(value == name or actor["ID"].startswith(value))
+        return value == name or actor["ID"].startswith(value)
 
     return (
         filters.matches("event", event["Action"], event["Action"].partition(":")[0])

@@ -86,6 +86,11 @@ def decode(value: object, kind: type[T], path: str = "the body") -> T:
     return decoded
 
 
+def discarded_fields(value: object, kind: type) -> Iterator[str]:
+    """:func:`unknown_fields` with the schema of a type."""
+    return unknown_fields(value, schema_of(kind))
+
+
 def zero_value(kind: type[T]) -> T:
     """The object of a type in which no field is set."""
     return decode(None, kind)

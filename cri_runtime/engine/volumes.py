@@ -16,13 +16,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 from cri_runtime.engine import stored
 from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFound
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.model.record import Container
+from cri_runtime.engine.model.response_types import JsonObject
 from knarr.concurrency.tasks import in_thread
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, umount2
@@ -62,7 +62,7 @@ class Volume:
     """Whether its record is unreadable, so that its labels and options are unknown."""
 
     @property
-    def document(self) -> dict[str, Any]:
+    def document(self) -> JsonObject:
         """Docker's document for a volume."""
         return {
             "CreatedAt": datetime.fromtimestamp(self.created_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),

@@ -191,4 +191,4 @@ def commit(client: Client, name: str = cli.argument(metavar="CONTAINER"), **quer
 
     To record how an image is built, use a Dockerfile and 'ctl image build' instead.
     """
-    cli.echo(client.post("/commit", container=name, **query)["Id"])
+    cli.echo(client.create("/commit", container=name, **query)["Id"])

@@ -136,12 +136,12 @@ def create_container(client: Client, values: dict[str, Any], guard: Callable[[Ca
         _pull(client, values)
 
     def request() -> str:
-        created = client.post("/containers/create", config, name=values["name"], platform=values["platform"])
+        created = client.create("/containers/create", config, name=values["name"], platform=values["platform"])
         for warning in created["Warnings"] or ():
             cli.echo(f"WARNING: {warning}", err=True)
         if cidfile:
             cidfile.write_text(created["Id"])
-        return str(created["Id"])
+        return created["Id"]
 
     try:
         return guard(request)

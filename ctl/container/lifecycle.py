@@ -54,7 +54,7 @@ def unpause(client: Client, names: tuple[str, ...]) -> None:
 @names_of
 def wait(client: Client, names: tuple[str, ...]) -> None:
     """Wait until containers stop, and print their exit codes."""
-    for_each(names, lambda name: cli.echo(client.post(f"{path_of(name)}/wait")["StatusCode"]))
+    for_each(names, lambda name: cli.echo(client.wait(path_of(name))))
 
 
 @engine_command("rename")
@@ -97,5 +97,5 @@ def prune(
     """Remove all stopped containers."""
     parsed = parse_filters(with_prune_filters(filters), PRUNE_FILTERS)
     if force or confirm("This will remove all stopped containers."):
-        response = client.post("/containers/prune", filters=parsed)
+        response = client.prune("containers", filters=parsed)
         print_prune_summary("Deleted Containers", response["ContainersDeleted"], response["SpaceReclaimed"])

@@ -1,9 +1,8 @@
 """``ctl container logs`` and ``events``: print a container's logs, and stream engine events."""
 
 import json
-from collections.abc import Mapping
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ctl.client.docker.engine import Client, path_of
 from ctl.client.docker.prompts import parse_filters, parse_time
@@ -12,6 +11,9 @@ from ctl.lib.console.fd_output import write_all
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
 from ctl.lib.printing import go_template
+
+if TYPE_CHECKING:
+    from knarr.containers.docker_responses import Event
 
 FILTERS = ("container", "event", "image", "label", "network", "type", "volume")
 GO_NAMES = {"Status": "status", "ID": "id", "From": "from", "Scope": "scope", "Time": "time", "TimeNano": "timeNano"}
@@ -70,7 +72,7 @@ def events(
         cli.echo(event_text(event, form))
 
 
-def event_text(event: Mapping[str, Any], form: str) -> str:
+def event_text(event: "Event", form: str) -> str:
     """Pure, except for the time zone: format an event as one line. Raises CtlError for an invalid template."""
     if form in ("json", "{{json .}}"):
         return json.dumps(event, ensure_ascii=False, separators=(",", ":"))

@@ -62,7 +62,7 @@ def create(
         "Labels": parse_pairs(options["labels"], "--label"),
         "Options": parse_pairs(options["options"], "--opt"),
     }
-    created = client.post("/networks/create", request)
+    created = client.create("/networks/create", request)
     if created.get("Warning"):
         cli.echo(f"WARNING: {created['Warning']}", err=True)
     cli.echo(created["Id"])
@@ -186,5 +186,5 @@ def prune(
     parsed = parse_filters(with_prune_filters(filters), PRUNE_FILTERS)
     if not (force or confirm("This will remove all custom networks not used by at least one container.")):
         return
-    if removed := client.post("/networks/prune", filters=parsed)["NetworksDeleted"]:
+    if removed := client.prune("networks", filters=parsed)["NetworksDeleted"]:
         cli.echo("Deleted Networks:\n" + "\n".join(removed) + "\n")

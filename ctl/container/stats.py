@@ -2,7 +2,7 @@
 
 import time
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ctl.client.docker.container_rows import name_of
 from ctl.client.docker.engine import Client, path_of
@@ -12,6 +12,9 @@ from ctl.container.group import engine_command
 from ctl.lib.parsing import cli
 from ctl.lib.printing.docker_format import format_rows, table
 from ctl.lib.printing.formatting import human_size
+
+if TYPE_CHECKING:
+    from knarr.containers.docker_responses import Stats
 
 CLEAR_SCREEN = "\033[2J\033[H"
 SAMPLE_S = 0.5
@@ -51,25 +54,24 @@ def stats(
             return
 
 
-def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, Any]:
+def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, "Stats"]:
     if names:
         selected = [
             (info["Id"], info["Name"][1:]) for info in (client.inspect_container(path_of(name)) for name in names)
         ]
     else:
         selected = [(container["Id"], name_of(container)) for container in client.list_containers(all=every)]
-    samples = {}
+    samples: dict[str, Stats] = {}
     for id_, name in selected:
         try:
-            sample = client.get(f"/containers/{id_}/stats", **{"stream": False, "one-shot": True})
-            samples[id_] = {**sample, "id": id_, "name": name}
+            samples[id_] = {**client.stats(f"/containers/{id_}"), "id": id_, "name": name}
         except DaemonError as err:
             if err.status != 404:  # 404: it has just been removed
                 raise
     return samples
 
 
-def usage_row(before: dict[str, Any], now: dict[str, Any], full: bool = False) -> dict[str, str]:
+def usage_row(before: "Stats", now: "Stats", full: bool = False) -> dict[str, str]:
     """Pure: a container's row from two samples, with docker's names for the fields."""
     shown_id, memory = now["id"] if full else now["id"][:12], now["memory_stats"]
     row = dict.fromkeys(COLUMNS, "--") | dict.fromkeys(("MemUsage", "NetIO", "BlockIO"), UNKNOWN)
@@ -81,7 +83,7 @@ def usage_row(before: dict[str, Any], now: dict[str, Any], full: bool = False) -
     elapsed_s = (datetime.fromisoformat(now["read"]) - datetime.fromisoformat(before["read"])).total_seconds()
     cpu_ns = now["cpu_stats"]["cpu_usage"]["total_usage"] - before["cpu_stats"]["cpu_usage"]["total_usage"]
     networks, blocks = (now.get("networks") or {}).values(), now["blkio_stats"].get("io_service_bytes_recursive") or []
-    traffic = [sum(interface[key] for interface in networks) for key in ("rx_bytes", "tx_bytes")]
+    traffic = sum(device["rx_bytes"] for device in networks), sum(device["tx_bytes"] for device in networks)
     disk = [sum(entry["value"] for entry in blocks if entry["op"].lower() == op) for op in ("read", "write")]
     return row | {
         "CPUPerc": f"{max(cpu_ns, 0) / elapsed_s / 1e7 if elapsed_s > 0 else 0:.2f}%",

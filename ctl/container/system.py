@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ctl.client.docker import container_rows
 from ctl.client.docker.engine import Client
@@ -19,10 +19,11 @@ from ctl.lib.printing.formatting import ago, human_size
 from ctl.lib.printing.go_template import render
 
 if TYPE_CHECKING:
-    from ctl.client.docker.responses import ContainerSummary
+    from collections.abc import Mapping
+
+    from knarr.containers.docker_responses import BuildCacheRecord, ContainerSummary, DiskUsage, ImageSummary
 
 COLUMNS = {"Type": "TYPE", "TotalCount": "TOTAL", "Active": "ACTIVE", "Size": "SIZE", "Reclaimable": "RECLAIMABLE"}
-KINDS = {"Images": "Images", "Containers": "Containers", "Local Volumes": "Volumes", "Build Cache": "BuildCache"}
 DETAILS = {
     "Images": ("REPOSITORY:TAG", "IMAGE ID", "CREATED", "SIZE", "SHARED SIZE", "CONTAINERS"),
     "Containers": ("CONTAINER ID", "IMAGE", "COMMAND", "LOCAL VOLUMES", "SIZE", "CREATED", "STATUS", "NAMES"),
@@ -44,19 +45,18 @@ def df(
     form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
 ) -> None:
     """Show the disk usage of images, containers and volumes, and how much is reclaimable."""
-    usage = client.get("/system/df")
+    usage = client.disk_usage()
     if not verbose:
-        cli.echo(docker_format.format_rows([_totals(kind, usage) for kind in KINDS], form, COLUMNS), nl=False)
+        cli.echo(docker_format.format_rows([_totals(kind, usage) for kind in DETAILS], form, COLUMNS), nl=False)
     elif form:
         _show(usage, form)
     else:
-        for kind, field in KINDS.items():
-            details = [_details(kind, item) for item in usage[field] or ()]
-            cli.echo(f"{kind} space usage:\n\n{docker_format.table([DETAILS[kind], *details])}")
+        for kind, titles in DETAILS.items():
+            cli.echo(f"{kind} space usage:\n\n{docker_format.table([titles, *_details(kind, usage)])}")
 
 
-def _totals(kind: str, usage: dict[str, Any]) -> dict[str, str]:
-    usages = [_usage(kind, item) for item in usage[KINDS[kind]] or ()]
+def _totals(kind: str, usage: DiskUsage) -> dict[str, str]:
+    usages = _usages(kind, usage)
     total = usage["LayersSize"] if kind == "Images" else sum(size for size, _ in usages)
     free = sum(size for size, is_used in usages if not is_used)
     if kind == "Images" and not any(is_used for _, is_used in usages):
@@ -70,31 +70,43 @@ def _totals(kind: str, usage: dict[str, Any]) -> dict[str, str]:
     }
 
 
-def _usage(kind: str, item: dict[str, Any]) -> tuple[int, bool]:
-    """The bytes that only this item uses, and whether it is in use."""
+def _usages(kind: str, usage: DiskUsage) -> list[tuple[int, bool]]:
+    """For each item of a kind: the bytes that only it uses, and whether it is in use."""
     if kind == "Containers":
-        return item.get("SizeRw") or 0, item["State"] in ("running", "paused", "restarting")
+        active = ("running", "paused", "restarting")
+        return [(item.get("SizeRw") or 0, item["State"] in active) for item in usage["Containers"] or ()]
     if kind == "Local Volumes":
-        return max(item["UsageData"]["Size"], 0), item["UsageData"]["RefCount"] > 0
+        volumes = (item["UsageData"] or {"Size": 0, "RefCount": 0} for item in usage["Volumes"] or ())
+        return [(max(item["Size"], 0), item["RefCount"] > 0) for item in volumes]
     if kind == "Build Cache":
-        return 0 if item.get("Shared") else item["Size"], item["InUse"]
-    return item["Size"] - max(item["SharedSize"], 0), item["Containers"] > 0
+        return [(0 if item.get("Shared") else item["Size"], item["InUse"]) for item in usage["BuildCache"] or ()]
+    return [(item["Size"] - max(item["SharedSize"], 0), item["Containers"] > 0) for item in usage["Images"] or ()]
 
 
-def _details(kind: str, item: Any) -> list[str]:
-    """The cells of one item, for the columns in DETAILS."""
+def _details(kind: str, usage: DiskUsage) -> list[list[str]]:
+    """The rows of a kind, for the columns in DETAILS."""
     if kind == "Containers":
-        summary: ContainerSummary = item.copy()
-        summary["SizeRootFs"] = 0
-        row = container_rows.row_of(summary)
-        return [row[key] for key in ("ID", "Image", "Command", "LocalVolumes", "Size", "RunningFor", "Status", "Names")]
+        return [*map(_container_cells, usage["Containers"] or ())]
     if kind == "Local Volumes":
-        return [volume.row_of(item)[key] for key in ("Name", "Links", "Size")]
+        return [[row["Name"], row["Links"], row["Size"]] for row in map(volume.row_of, usage["Volumes"] or ())]
     if kind == "Build Cache":
-        return [item["ID"].rpartition(":")[2][:12], human_size(item["Size"]), item.get("Description", "")]
-    name, short_id = (item["RepoTags"] or ["<none>:<none>"])[0], item["Id"].rpartition(":")[2][:12]
-    sizes = [human_size(max(item[key], 0)) for key in ("Size", "SharedSize")]
-    return [name, short_id, ago(item["Created"] * 10**9), *sizes, str(item["Containers"])]
+        return [*map(_cache_cells, usage["BuildCache"] or ())]
+    return [*map(_image_cells, usage["Images"] or ())]
+
+
+def _container_cells(container: ContainerSummary) -> list[str]:
+    row = container_rows.row_of({**container, "SizeRootFs": 0})
+    return [row[key] for key in ("ID", "Image", "Command", "LocalVolumes", "Size", "RunningFor", "Status", "Names")]
+
+
+def _cache_cells(record: BuildCacheRecord) -> list[str]:
+    return [record["ID"].rpartition(":")[2][:12], human_size(record["Size"]), record.get("Description", "")]
+
+
+def _image_cells(image: ImageSummary) -> list[str]:
+    name, short_id = (image["RepoTags"] or ["<none>:<none>"])[0], image["Id"].rpartition(":")[2][:12]
+    sizes = [human_size(max(size, 0)) for size in (image["Size"], image["SharedSize"])]
+    return [name, short_id, ago(image["Created"] * 10**9), *sizes, str(image["Containers"])]
 
 
 @engine_command("prune")
@@ -118,14 +130,17 @@ def prune(
     targets += [] if filters else ["unused build cache"]
     if not force and not confirm("This will remove:" + "".join(f"\n  - {target}" for target in targets) + "\n"):
         return
-    freed = 0
-    for kind in ("Containers", "Networks", "Volumes") if with_volumes else ("Containers", "Networks"):
-        response = client.post(f"/{kind.lower()}/prune", filters=parsed)
-        print_deleted(f"Deleted {kind}", response[f"{kind}Deleted"])
-        freed += response.get("SpaceReclaimed", 0)
+    response = client.prune("containers", filters=parsed)
+    print_deleted("Deleted Containers", response["ContainersDeleted"])
+    freed = response["SpaceReclaimed"]
+    print_deleted("Deleted Networks", client.prune("networks", filters=parsed)["NetworksDeleted"])
+    if with_volumes:
+        response = client.prune("volumes", filters=parsed)
+        print_deleted("Deleted Volumes", response["VolumesDeleted"])
+        freed += response["SpaceReclaimed"]
     if not filters:
-        freed += client.post("/build/prune", all=True)["SpaceReclaimed"]
-    response = client.post("/images/prune", filters=parsed | {"dangling": ["false" if every else "true"]})
+        freed += client.prune("build", all=True)["SpaceReclaimed"]
+    response = client.prune("images", filters=parsed | {"dangling": ["false" if every else "true"]})
     deleted = [
         f"{action.lower()}: {name}" for item in response["ImagesDeleted"] or () for action, name in item.items() if name
     ]
@@ -136,7 +151,7 @@ def prune(
 @with_template
 def info(client: Client, form: str) -> None:
     """Display information about the engine and the host."""
-    _show(client.get("/info"), form)
+    _show(client.info(), form)
 
 
 @engine_command("version")
@@ -146,7 +161,7 @@ def version(client: Client, form: str) -> None:
     _show(client.get("/version"), form)
 
 
-def _show(document: dict[str, Any], form: str) -> None:
+def _show(document: Mapping[str, object], form: str) -> None:
     """Print a document as JSON or with a template; without ``form``, print its string and integer fields."""
     if form:
         cli.echo(json.dumps(document, ensure_ascii=False) if form == "json" else render(form, document))

@@ -12,7 +12,7 @@ from ctl.lib.printing import docker_format
 from ctl.lib.printing.formatting import human_size
 
 if TYPE_CHECKING:
-    from ctl.client.docker.responses import Volume
+    from knarr.containers.docker_responses import Volume
 
 COLUMNS = {"Driver": "DRIVER", "Name": "VOLUME NAME"}
 FILTERS = ("dangling", "driver", "label", "name")
@@ -44,7 +44,8 @@ def create(
         ctl container volume create -o type=tmpfs -o device=tmpfs -o o=size=64m scratch
     """
     pairs = {"Labels": parse_pairs(labels, "--label"), "DriverOpts": parse_pairs(options, "--opt")}
-    cli.echo(client.post("/volumes/create", {"Name": name, "Driver": driver, **pairs})["Name"])
+    created: Volume = client.post("/volumes/create", {"Name": name, "Driver": driver, **pairs})
+    cli.echo(created["Name"])
 
 
 @engine_command("ls", is_listing=True)
@@ -109,5 +110,5 @@ def prune(
     every = any(value.lower() in ("1", "true") for value in parsed.pop("all", ())) or every
     which = "all local volumes" if every else "anonymous local volumes"
     if force or confirm(f"This will remove {which} not used by at least one container."):
-        response = client.post("/volumes/prune", filters=parsed | ({"all": ["true"]} if every else {}))
+        response = client.prune("volumes", filters=parsed | ({"all": ["true"]} if every else {}))
         print_prune_summary("Deleted Volumes", response["VolumesDeleted"], response["SpaceReclaimed"])

@@ -17,7 +17,7 @@ from ctl.lib.printing import formatting
 if TYPE_CHECKING:
     from protos.cri import runtime_pb2 as pb
 
-Stats = TypeVar("Stats", "pb.ContainerStats", "pb.PodSandboxStats")
+Stats = TypeVar("Stats", bound="pb.ContainerStats | pb.PodSandboxStats")
 CONTAINER_COLUMNS = ("CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP")
 POD_COLUMNS = ("POD", "POD ID", "CPU %", "MEM")
 CLEAR_SCREEN = "\033[2J\033[H"

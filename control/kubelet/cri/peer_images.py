@@ -69,7 +69,7 @@ class PeerImages:
 
                 async def chunks() -> AsyncIterator[images_pb2.Chunk]:
                     chunk = first
-                    while chunk is not grpc.aio.EOF:
+                    while chunk:
                         yield images_pb2.Chunk(data=chunk.data)
                         chunk = await archive.read()
 

@@ -4,7 +4,7 @@ import asyncio
 import json
 import re
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import TypeVar
 
 from aiohttp import web
 
@@ -21,12 +21,16 @@ from cri_runtime.engine.api.httputils import (
     warnings_of,
 )
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
-from cri_runtime.engine.go_json import Map, Pointer, conform
+from cri_runtime.engine.go_json import decode
 from cri_runtime.engine.images.names import new_name
 from cri_runtime.engine.images.registries import decode_auth_header, logins_of, platform_of
+from cri_runtime.engine.model.request_types import BuildOutput
 from cri_runtime.images.errors import ImageError
+from knarr.containers.docker_responses import ErrorDetail, JsonMessage
 from knarr.formats.redaction import redact
 from protos.knarr import images_pb2 as pb
+
+T = TypeVar("T")
 
 routes = web.RouteTableDef()
 
@@ -62,7 +66,7 @@ async def _build(request: web.Request, lines: JsonLinesResponse) -> None:
     body, remote = request.content.iter_chunked(_CHUNK_BYTES), query.get("remote", "")
     if (version := query.get("version") or "1") not in ("1", "2"):
         raise BadRequest(f"invalid version {version}")
-    outputs = _json(request, "outputs", [{"Type": str, "Attrs": Map(str)}]) or []
+    outputs = _json(request, "outputs", list[BuildOutput]) or []
     if version == "2":
         from cri_runtime.engine.build.buildkit import http_build
 
@@ -87,13 +91,13 @@ def _start_of(request: web.Request) -> pb.BuildStart:
     network = query.get("networkmode", "")
     if network not in ("", "default", "bridge", "none", "host"):
         raise Unsupported(f'network mode "{network}" is not supported for builds: use default, none or host')
-    args = _json(request, "buildargs", Map(Pointer(str))) or {}
+    args = _json(request, "buildargs", dict[str, str | None]) or {}
     gateway = engine_of(request).networks.host_gateway([])
     return pb.BuildStart(
         dockerfile_path=query.get("dockerfile") or "Dockerfile",
         tags=[new_name(name, "") for name in query.getall("t", ()) if name],
         build_args={name: value for name, value in args.items() if value is not None},
-        labels=_json(request, "labels", Map(str)),
+        labels=_json(request, "labels", dict[str, str]),
         target=query.get("target"),
         no_cache=bool_param(request, "nocache"),
         platform=platform_of(query.get("platform", "")),
@@ -105,16 +109,17 @@ def _start_of(request: web.Request) -> pb.BuildStart:
     )
 
 
-def _json(request: web.Request, name: str, shape: object) -> Any:
+def _json(request: web.Request, name: str, kind: type[T]) -> T | None:
     try:
-        return conform(json.loads(request.query.get(name) or "null"), shape, name)
+        return decode(json.loads(request.query.get(name) or "null"), kind, name)
     except (ValueError, RecursionError) as err:
         raise BadRequest(f"error reading {name}: {err}") from None
 
 
-def _error_line(message: str, exit_code: int = 0) -> dict[str, Any]:
-    code, text = {"code": exit_code} if exit_code else {}, redact(message)
-    return {"errorDetail": {**code, "message": text}, "error": text}
+def _error_line(message: str, exit_code: int = 0) -> JsonMessage:
+    text = redact(message)
+    detail: ErrorDetail = {"code": exit_code, "message": text} if exit_code else {"message": text}
+    return {"errorDetail": detail, "error": text}
 
 
 @routes.post("/build/cancel")

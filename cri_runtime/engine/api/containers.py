@@ -23,10 +23,12 @@ from cri_runtime.engine.api.httputils import (
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound, Unsupported
 from cri_runtime.engine.filters import Filters, parse_time
-from cri_runtime.engine.go_json import Map
+from cri_runtime.engine.go_json import decode
 from cri_runtime.engine.model import settings, views
-from cri_runtime.engine.model.record import Container, Document
-from cri_runtime.engine.networks.endpoints import ENDPOINT, unsupported_options
+from cri_runtime.engine.model.docker_types import Config
+from cri_runtime.engine.model.record import Container
+from cri_runtime.engine.model.request_types import ContainerCreate, ContainerUpdate
+from cri_runtime.engine.networks.endpoints import unsupported_options
 from knarr.rpc.blocking_client import CallFailed
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
@@ -34,18 +36,12 @@ from protos.knarr.pods_pb2 import ContainerLayout, InspectContainerRequest
 
 routes = web.RouteTableDef()
 
-CREATE_REQUEST = {
-    **settings.CONFIG,
-    "HostConfig": settings.HOST_CONFIG,
-    "NetworkingConfig": {"EndpointsConfig": Map(ENDPOINT)},
-}
-UPDATE_REQUEST = {**settings.RESOURCES, "RestartPolicy": settings.RESTART_POLICY}
-
 
 @routes.post("/containers/create")
 async def create(request: web.Request) -> web.Response:
-    config = await body_of(request, CREATE_REQUEST)
-    host, endpoints = config.pop("HostConfig"), config.pop("NetworkingConfig")["EndpointsConfig"] or {}
+    body = await body_of(request, ContainerCreate)
+    config = decode(body, Config)  # without the two other parts, which are stored separately
+    host, endpoints = body["HostConfig"], body["NetworkingConfig"]["EndpointsConfig"] or {}
     name, platform = request.query.get("name", ""), request.query.get("platform", "")
     container, warnings = await engine_of(request).containers.create(name, config, host, endpoints, platform)
     discarded_input(request).extend(
@@ -69,7 +65,7 @@ async def list_containers(request: web.Request) -> web.Response:
     rows = [pair for pair in rows if views.matches_filters(*pair, filters, engine.containers.find, image_ids)]
     rows = rows[:limit] if limit > 0 else rows
     return json_response(
-        [row | await sizes(engine, container) if bool_param(request, "size") else row for container, row in rows]
+        [{**row, **await sizes(engine, container)} if bool_param(request, "size") else row for container, row in rows]
     )
 
 
@@ -84,7 +80,7 @@ async def _descendants(engine: Engine, filters: Filters) -> list[str]:
     return [name for name, image_layers in layers.items() if any(image_layers[: len(base)] == base for base in bases)]
 
 
-async def sizes(engine: Engine, container: Container) -> Document:
+async def sizes(engine: Engine, container: Container) -> dict[str, int]:
     """Return SizeRw (the size of the writable layer) and SizeRootFs (that plus the size of the image)."""
     layer_bytes = image = 0
     with suppress(CallFailed):  # the container or the image is gone
@@ -153,7 +149,7 @@ async def rename(request: web.Request) -> web.Response:
 
 @routes.post("/containers/{name}/update")
 async def update(request: web.Request) -> web.Response:
-    changes = await body_of(request, UPDATE_REQUEST)
+    changes = await body_of(request, ContainerUpdate)
     warnings = await engine_of(request).containers.update(container_of(request), changes)
     return json_response({"Warnings": warnings + warnings_of(request) or None})
 

@@ -4,16 +4,18 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import Any, TypeVar
 
 from aiohttp import web
 
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, discard_warning
 from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.go_json import conform, unknown_fields
+from cri_runtime.engine.go_json import decode, discarded_fields
 from cri_runtime.engine.model.record import Container
 from knarr.streams.transport import LosslessProtocol
+
+T = TypeVar("T")
 
 NEWEST, OLDEST = "1.51", "1.24"
 """The range of supported API versions. Newer clients negotiate down."""
@@ -76,19 +78,19 @@ def warnings_of(request: web.Request) -> list[str]:
     return [discard_warning(name) for name in dict.fromkeys(discarded_input(request))]
 
 
-async def body_of(request: web.Request, shape: object) -> Any:
-    """Decode the JSON body according to a schema (see ``go_json.py``). An empty body is null. Raises BadRequest.
+async def body_of(request: web.Request, kind: type[T]) -> T:
+    """Decode the JSON body as a type (see ``go_json.py``). An empty body is null. Raises BadRequest.
 
-    Fields that are not in the schema are added to :func:`discarded_input`.
+    Fields that are not in the type are added to :func:`discarded_input`.
     """
     try:
         document = json.loads((await request.read()).strip() or b"null")
-        body = conform(document, shape)
+        body = decode(document, kind)
     except (ValueError, RecursionError) as err:
         raise BadRequest(f"invalid JSON: {err}") from None
     names = discarded_input(request)
     names[:] = [name for name in names if name not in (document or ())]  # dockerode repeats the body in the query
-    names += unknown_fields(document, shape)
+    names += discarded_fields(document, kind)
     return body
 
 

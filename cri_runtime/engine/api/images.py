@@ -1,7 +1,6 @@
 """``/images``, ``/commit``, ``/auth`` and ``/distribution``."""
 
 from collections.abc import AsyncIterator
-from typing import Any
 
 from aiohttp import web
 
@@ -18,18 +17,15 @@ from cri_runtime.engine.api.httputils import (
 )
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
 from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.go_json import NoAction
 from cri_runtime.engine.images import archives, listing, names, registries
-from cri_runtime.engine.model.settings import CONFIG
+from cri_runtime.engine.model.docker_types import Config
+from cri_runtime.engine.model.request_types import AuthConfig
+from knarr.containers.docker_responses import JsonMessage
 from knarr.formats.redaction import redact
 from protos.knarr import images_pb2 as pb
 
 routes = web.RouteTableDef()
 _CHUNK_BYTES = 1 << 20
-AUTH = {
-    **dict.fromkeys(("username", "password", "auth", "serveraddress", "identitytoken", "registrytoken"), str),
-    "email": NoAction,
-}
 IMAGE_CONFIG_FIELDS = (
     *("User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "Volumes", "ExposedPorts", "Labels", "Shell"),
     *("Healthcheck", "OnBuild"),
@@ -133,7 +129,7 @@ async def _load(request: web.Request) -> web.StreamResponse:
 async def _commit(request: web.Request) -> web.Response:
     engine = engine_of(request)
     container = engine.containers.find(request.query.get("container", ""))
-    new, config = _new_image(request, "comment"), await body_of(request, CONFIG)
+    new, config = _new_image(request, "comment"), await body_of(request, Config)
     discarded_input(request).extend(name for name, value in config.items() if value and name not in IMAGE_CONFIG_FIELDS)
     return json_response(
         {"Id": await archives.commit(engine, container, new, config, bool_param(request, "pause", True))}, 201
@@ -142,7 +138,7 @@ async def _commit(request: web.Request) -> web.Response:
 
 @routes.post("/auth")
 async def _auth(request: web.Request) -> web.Response:
-    config = await body_of(request, AUTH)
+    config = await body_of(request, AuthConfig)
     await registries.check_login(engine_of(request), config["serveraddress"], registries.login_of(config))
     return json_response({"IdentityToken": "", "Status": "Login Succeeded"})
 
@@ -177,7 +173,7 @@ def _body(request: web.Request) -> AsyncIterator[bytes]:
 
 
 async def _stream_progress(
-    request: web.Request, work: AsyncIterator[dict[str, Any]], is_streamed: bool = False
+    request: web.Request, work: AsyncIterator[JsonMessage], is_streamed: bool = False
 ) -> JsonLinesResponse:
     """Stream the JSON lines of ``work``, preceded by the request's warnings.
 

@@ -14,19 +14,17 @@ from cri_runtime.engine.api.httputils import (
     warnings_of,
 )
 from cri_runtime.engine.errors import BadRequest, NotFound
-from cri_runtime.engine.go_json import NoAction
-from cri_runtime.engine.model.record import Document
+from cri_runtime.engine.model.request_types import NetworkConnect, NetworkCreate, NetworkDisconnect
+from cri_runtime.engine.model.response_types import JsonObject
 from cri_runtime.engine.model.views import timestamp
 from cri_runtime.engine.networks import endpoints
-from cri_runtime.engine.networks.definition import REQUEST, Network, unsupported_settings
+from cri_runtime.engine.networks.definition import Network, unsupported_settings
 from cri_runtime.engine.networks.networks import Networks
 from knarr.concurrency.tasks import shielded
 
 routes = web.RouteTableDef()
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
-CONNECT = {"Container": str, "EndpointConfig": endpoints.ENDPOINT}
-DISCONNECT = {"Container": str, "Force": NoAction}  # no endpoint outlives its container
 
 
 @routes.get("/networks")
@@ -54,7 +52,7 @@ async def list_networks(request: web.Request) -> web.Response:
 
 @routes.post("/networks/create")
 async def create(request: web.Request) -> web.Response:
-    body = await body_of(request, REQUEST)
+    body = await body_of(request, NetworkCreate)
     network = await shielded(engine_of(request).networks.catalog.create(body))
     discarded_input(request).extend(unsupported_settings(body))
     return json_response({"Id": network.id, "Warning": " ".join(warnings_of(request))}, 201)
@@ -88,7 +86,7 @@ async def remove(request: web.Request) -> web.Response:
 
 @routes.post("/networks/{name:.+}/connect")
 async def connect(request: web.Request) -> web.Response:
-    engine, body = engine_of(request), await body_of(request, CONNECT)
+    engine, body = engine_of(request), await body_of(request, NetworkConnect)
     discarded_input(request).extend(endpoints.unsupported_options(body["EndpointConfig"]))
     container = engine.containers.find(body["Container"])
     async with engine.containers.locked(container):
@@ -98,7 +96,7 @@ async def connect(request: web.Request) -> web.Response:
 
 @routes.post("/networks/{name:.+}/disconnect")
 async def disconnect(request: web.Request) -> web.Response:
-    engine, body = engine_of(request), await body_of(request, DISCONNECT)
+    engine, body = engine_of(request), await body_of(request, NetworkDisconnect)
     container = engine.containers.find(body["Container"])
     async with engine.containers.locked(container):
         await shielded(engine.networks.disconnect(container, request.match_info["name"]))
@@ -113,7 +111,7 @@ async def remove_link(request: web.Request) -> web.Response:
     return no_content()
 
 
-def _document(network: Network, networks: Networks | None) -> Document:
+def _document(network: Network, networks: Networks | None) -> JsonObject:
     """Return Docker's Network object. It includes the containers if ``networks`` is set."""
     containers = {}
     members = networks.members(network) if networks else ()

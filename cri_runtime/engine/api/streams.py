@@ -1,7 +1,6 @@
 """The streaming routes of containers and exec instances: attach, exec, resize, logs, stats and top."""
 
 from contextlib import aclosing, suppress
-from typing import Any
 
 from aiohttp import web
 
@@ -18,7 +17,9 @@ from cri_runtime.engine.api.httputils import (
 )
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.filters import parse_time
+from cri_runtime.engine.model.docker_types import ExecConfig
 from cri_runtime.engine.model.record import Container
+from cri_runtime.engine.model.request_types import ExecStart
 from cri_runtime.engine.streams import execs
 from cri_runtime.engine.streams.client_io import OutputBuffer, parse_keys
 from cri_runtime.engine.streams.logs import LogOptions, details_of
@@ -26,8 +27,6 @@ from cri_runtime.engine.streams.streams import AttachOptions
 from knarr.streams.channels import STDERR, STDOUT
 
 routes = web.RouteTableDef()
-
-EXEC_START = {"Detach": bool, "Tty": bool, "ConsoleSize": [int]}
 
 
 @routes.post("/containers/{name}/attach")
@@ -86,14 +85,14 @@ def _size_of(request: web.Request) -> tuple[int, int]:
 @routes.post("/containers/{name}/exec")
 async def create_exec(request: web.Request) -> web.Response:
     """Create an exec instance."""
-    config = await body_of(request, execs.CONFIG)
+    config = await body_of(request, ExecConfig)
     return json_response({"Id": engine_of(request).streams.execs.create(container_of(request), config).id}, 201)
 
 
 @routes.post("/exec/{id}/start")
 async def start_exec(request: web.Request) -> web.StreamResponse:
     """Start an exec instance, attached or detached."""
-    options, commands = await body_of(request, EXEC_START), engine_of(request).streams.execs
+    options, commands = await body_of(request, ExecStart), engine_of(request).streams.execs
     command = _exec_of(request)
     command.config["ConsoleSize"] = options["ConsoleSize"] or command.config["ConsoleSize"]
     if options["Detach"]:
@@ -172,7 +171,7 @@ async def stats(request: web.Request) -> web.StreamResponse:
         raise BadRequest("cannot have stream=true and one-shot=true")
     async with aclosing(engine_of(request).streams.stats_of(container)) as samples:
         if not stream:
-            first: Any = await anext(samples)
+            first = await anext(samples)
             return json_response(await anext(samples, first) if container.is_running and not one_shot else first)
         lines = JsonLinesResponse(request)
         async for sample in samples:

@@ -6,7 +6,6 @@ import time
 import uuid
 from collections import Counter
 from contextlib import suppress
-from typing import Any
 
 from aiohttp import web
 
@@ -19,9 +18,11 @@ from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.images import listing
 from cri_runtime.engine.model import views
+from cri_runtime.engine.model.response_types import JsonObject
 from cri_runtime.engine.model.settings import LOG_DRIVERS
 from cri_runtime.images.oci.manifest import Platform
 from knarr.containers import single_id
+from knarr.containers.docker_responses import BuildCacheRecord
 from knarr.installation.release import release
 from knarr.linux import forwarding
 from knarr.linux.privileges import PRIVILEGES
@@ -99,7 +100,7 @@ async def _info(request: web.Request) -> web.Response:
     )
 
 
-def _host_info() -> dict[str, Any]:
+def _host_info() -> JsonObject:
     system, distribution = os.uname(), {}
     with suppress(OSError):
         distribution = platform.freedesktop_os_release()
@@ -117,7 +118,7 @@ def _host_info() -> dict[str, Any]:
     }
 
 
-def _limits() -> dict[str, Any]:
+def _limits() -> JsonObject:
     """Report which resource limits are supported. Without cgroups, the runtime still monitors memory usage."""
     kind = detect().version
     limits = ("SwapLimit", "CpuCfsPeriod", "CpuCfsQuota", "CPUShares", "CPUSet", "PidsLimit")
@@ -135,7 +136,7 @@ async def _disk_usage(request: web.Request) -> web.Response:
     engine, kinds = engine_of(request), request.query.getall("type", _KINDS)
     for unknown in set(kinds) - set(_KINDS):
         raise BadRequest(f"unknown object type: {unknown}")
-    usage: dict[str, Any] = {"LayersSize": 0, **dict.fromkeys(("Images", "Containers", "Volumes", "BuildCache"))}
+    usage: JsonObject = {"LayersSize": 0, **dict.fromkeys(("Images", "Containers", "Volumes", "BuildCache"))}
     if "image" in kinds:
         layers = {
             layer.chain_id: layer.size_bytes for image in await listing.all_images(engine) for layer in image.layers
@@ -144,7 +145,7 @@ async def _disk_usage(request: web.Request) -> web.Response:
         usage["Images"] = await listing.summaries(engine, Filters({}), version_of(request), True, containers=True)
     if "container" in kinds:
         usage["Containers"] = [
-            views.to_list_entry(container, engine.networks.settings(container)) | await sizes(engine, container)
+            {**views.to_list_entry(container, engine.networks.settings(container)), **await sizes(engine, container)}
             for container in engine.containers.all()
         ]
     if "volume" in kinds:
@@ -161,7 +162,7 @@ async def _disk_usage(request: web.Request) -> web.Response:
     return json_response(usage)
 
 
-async def _build_cache(engine: Engine) -> list[dict[str, Any]]:
+async def _build_cache(engine: Engine) -> list[BuildCacheRecord]:
     return [
         {
             "ID": entry.id,
@@ -170,7 +171,8 @@ async def _build_cache(engine: Engine) -> list[dict[str, Any]]:
             "InUse": False,
             "Shared": entry.is_shared,
             "Size": entry.size_bytes,
-            **dict.fromkeys(("CreatedAt", "LastUsedAt"), views.timestamp(entry.used_s * 10**9)),
+            "CreatedAt": views.timestamp(entry.used_s * 10**9),
+            "LastUsedAt": views.timestamp(entry.used_s * 10**9),
             "UsageCount": 1,
         }
         for entry in await cache.entries(engine)

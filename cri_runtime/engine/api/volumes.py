@@ -15,10 +15,9 @@ from cri_runtime.engine.api.httputils import (
     warnings_of,
 )
 from cri_runtime.engine.errors import Conflict, NotFound, Unsupported
-from cri_runtime.engine.go_json import Map
+from cri_runtime.engine.model.request_types import VolumeCreate
 
 routes = web.RouteTableDef()
-CREATE_REQUEST = {"Name": str, "Driver": str, "DriverOpts": Map(str), "Labels": Map(str), "ClusterVolumeSpec": object}
 
 
 @routes.get("/volumes")
@@ -38,7 +37,7 @@ async def _list(request: web.Request) -> web.Response:
 
 @routes.post("/volumes/create")
 async def _create(request: web.Request) -> web.Response:
-    body = await body_of(request, CREATE_REQUEST)
+    body = await body_of(request, VolumeCreate)
     if body["ClusterVolumeSpec"]:
         raise Unsupported("ClusterVolumeSpec is not supported: cluster volumes need a swarm")
     if (driver := body["Driver"]) not in ("", "local"):

@@ -6,7 +6,7 @@ import tempfile
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import IO, Any
+from typing import IO
 
 from cri_runtime.build.context import remote
 from cri_runtime.build.context.ignore import Ignore
@@ -15,11 +15,12 @@ from cri_runtime.build.parser import BYTES_MAX
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest
 from knarr.concurrency.tasks import shielded
+from knarr.containers.docker_responses import JsonMessage
 from knarr.formats.redaction import redact
 from knarr.rpc.blocking_client import CallFailed
 from protos.knarr import images_pb2 as pb
 
-Send = Callable[[dict[str, Any]], Awaitable[None]]
+Send = Callable[[JsonMessage], Awaitable[None]]
 """Sends a JSON line to the client."""
 
 

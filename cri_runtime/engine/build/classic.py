@@ -5,13 +5,13 @@ Clients parse this output: "Step 1/3 : ", "Successfully built ID", and the error
 
 from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import ExitStack, aclosing
-from typing import Any
 
 from cri_runtime.engine.build import builder
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
 from cri_runtime.engine.images.names import publish_tags
 from cri_runtime.images.docker_format import familiar
+from knarr.containers.docker_responses import JsonMessage
 from knarr.rpc.blocking_client import CallFailed
 from protos.knarr import images_pb2 as pb
 
@@ -39,7 +39,7 @@ async def build(
 
     A ``quiet`` build sends only the image's id, or everything if it fails. Raises EngineError, CallFailed, ImageError.
     """
-    pending: list[dict[str, Any]] = [{"stream": f"[Warning] {text}\n"} for text in warnings]
+    pending: list[JsonMessage] = [{"stream": f"[Warning] {text}\n"} for text in warnings]
     latest, exited = "", None
     with ExitStack() as stack:
         if remote:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine import own_socket, stored
@@ -25,10 +25,12 @@ from cri_runtime.engine.model.docker_types import (
     Config,
     Endpoint,
     HostConfig,
+    OciImage,
 )
 from cri_runtime.engine.model.mounts import MountRequest, requested_mounts
 from cri_runtime.engine.model.names import check_name, random_name
 from cri_runtime.engine.model.record import Attempt, Container, Document, Mount
+from cri_runtime.engine.model.request_types import ContainerUpdate
 from cri_runtime.engine.model.restarts import check_policy, has_policy
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import ANONYMOUS
@@ -164,7 +166,7 @@ class Containers(Lifecycle):
         volume = self._attempts.volumes.create(request.mount.name, request.labels, request.options)
         return replace(request.mount, name=volume.name, source=str(volume.data))
 
-    async def _image(self, name: str) -> tuple[str, dict[str, Any]]:
+    async def _image(self, name: str) -> tuple[str, OciImage]:
         """The id and the OCI config of an image. Raises NotFound, BadRequest, CallFailed."""
         if not name:
             raise BadRequest("config cannot be empty in order to create a container: it needs an Image")
@@ -193,13 +195,14 @@ class Containers(Lifecycle):
             raise
         self.announce(container, "rename", oldName=f"/{old_name}")
 
-    async def update(self, container: Container, changes: Document) -> list[str]:
+    async def update(self, container: Container, update: ContainerUpdate) -> list[str]:
         """Update the limits and the restart policy, and return warnings. Fields that are zero are left unchanged."""
-        policy = changes.pop("RestartPolicy")
+        policy = update["RestartPolicy"]
         check_policy(policy)
-        changes = {name: value for name, value in changes.items() if value or (name, value) == ("PidsLimit", 0)}
+        changes = {name: value for name, value in update.items() if value or (name, value) == ("PidsLimit", 0)}
+        del changes["RestartPolicy"]
         if "Memory" in changes and container.host["MemorySwap"] >= 0:
-            changes.setdefault("MemorySwap", 2 * changes["Memory"])
+            changes.setdefault("MemorySwap", 2 * update["Memory"])
         async with self.locked(container):
             host = cast(HostConfig, {**container.host, **changes})  # the changes are fields of Resources
             if policy["Name"]:
@@ -253,7 +256,7 @@ class Containers(Lifecycle):
 
     async def _read(self, row: Document, directory: Path) -> Container:
         if "config" not in row and not (directory / record.SETTINGS).exists():
-            image: Document = {}
+            image: dict[str, object] = {}
             with suppress(NotFound):
                 image = (await self._image(row["image_id"]))[1].get("config") or {}
             legacy_format.convert(row, image, directory)
@@ -313,7 +316,7 @@ def _with_volume_name(request: MountRequest) -> MountRequest:
     return replace(request, mount=mount, labels={**request.labels, ANONYMOUS: ""})
 
 
-def matches_platform(image: dict[str, Any], platform: str) -> bool:
+def matches_platform(image: OciImage, platform: str) -> bool:
     """Pure: whether an image's config matches ``[OS/]ARCH[/VARIANT]``. An empty platform matches every image."""
     requested = platform.split("/") if "/" in platform or platform == "linux" else ["linux", platform]
     actual = (image.get(name, "") for name in ("os", "architecture", "variant"))

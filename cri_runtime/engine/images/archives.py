@@ -3,7 +3,6 @@
 import json
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any
 
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, Conflict
@@ -12,10 +11,11 @@ from cri_runtime.engine.model import settings
 from cri_runtime.engine.model.docker_types import (
     Config,
 )
-from cri_runtime.engine.model.record import Container, Document
+from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.runtime import runtime_paths
 from cri_runtime.images.docker_format import familiar
 from knarr.concurrency.tasks import shielded
+from knarr.containers.docker_responses import JsonMessage
 from knarr.formats.redaction import redact
 from protos.knarr import images_pb2 as pb
 
@@ -24,10 +24,10 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
     """Create an image from a container's changes, and return its id. ``config`` overrides the container's Config."""
     if container.is_removing:
         raise Conflict(f"You cannot commit container {container.id} which is being removed")
-    merged: Document = {**settings.merge_image_config(config, container.config, container.id)}
-    merged |= {name: config.get(name) or container.config.get(name) for name in ("Shell", "OnBuild")}
-    if merged["Healthcheck"]:
-        merged["Healthcheck"] = {name: value for name, value in merged["Healthcheck"].items() if value}
+    merged = settings.merge_image_config(config, container.config, container.id)
+    merged["Shell"] = config.get("Shell") or container.config.get("Shell")
+    merged["OnBuild"] = config.get("OnBuild") or container.config.get("OnBuild")
+    health = merged["Healthcheck"] and {name: value for name, value in merged["Healthcheck"].items() if value}
 
     async def work() -> str:
         async with engine.containers.locked(container):  # a start would move its layer
@@ -39,7 +39,7 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
                 swapped_uid=layout.swapped_uid,
                 swapped_gid=layout.swapped_gid,
                 mount_points=runtime_paths(layout),
-                config=json.dumps(merged).encode(),
+                config=json.dumps({**merged, "Healthcheck": health}).encode(),
             )
             with _paused(engine, container, pause):
                 image_id: str = (await engine.images.Commit(request)).id
@@ -77,7 +77,7 @@ async def import_archive(engine: Engine, start: pb.ImportStart, archive: AsyncIt
     return image.id
 
 
-async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[dict[str, Any]]:
+async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[JsonMessage]:
     """Add the images of an archive, and yield a line for each name, or for the id of an image without one."""
     loaded = (await engine.images.Load(pb.Chunk(data=data) async for data in archive)).images
     names = [name for name in loaded if not name.startswith("sha256:")]

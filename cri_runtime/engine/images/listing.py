@@ -3,24 +3,25 @@
 import json
 from collections import Counter
 from functools import partial
-from typing import Any
 
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.images.names import find, inspect, report_removal
+from cri_runtime.engine.model.response_types import JsonObject
 from cri_runtime.engine.model.views import timestamp
 from cri_runtime.images.docker_format import document_of, familiar, filter_images
 from cri_runtime.images.errors import ImageInputError
+from knarr.containers.docker_responses import ImageSummary, PruneReport
 from protos.knarr import images_pb2 as pb
 
 LIST_FILTERS = ("before", "dangling", "label", "label!", "reference", "since", "until")
 PRUNE_FILTERS = ("dangling", "label", "label!", "until")
-_CONFIG: dict[str, Any] = {
+_CONFIG: JsonObject = {
     **dict.fromkeys(("Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "Volumes")),
     **dict.fromkeys(("User", "WorkingDir"), ""),
 }
-_CONFIG_BEFORE_1_50: dict[str, Any] = {
+_CONFIG_BEFORE_1_50: JsonObject = {
     **dict.fromkeys(("Hostname", "Domainname", "Image"), ""),
     **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr", "Tty", "OpenStdin", "StdinOnce"), False),
     **_CONFIG,
@@ -46,7 +47,7 @@ async def _filter_images(
 
 async def summaries(
     engine: Engine, filters: Filters, version: Version, shared_size: bool = False, containers: bool = False
-) -> list[dict[str, Any]]:
+) -> list[ImageSummary]:
     """The rows of ``docker images``. ``SharedSize`` and ``Containers`` are -1 unless requested."""
     filters.flag("dangling")  # rejects an invalid value with Docker's message
     images = await all_images(engine)
@@ -55,7 +56,7 @@ async def summaries(
     rows = []
     for image in await _filter_images(engine, images, filters, LIST_FILTERS):
         shared = sum(layer.size_bytes for layer in image.layers if sharing[layer.chain_id] > 1)
-        row = {
+        row: ImageSummary = {
             "Containers": users[image.id] if containers or version >= (1, 51) else -1,
             "Created": image.created_s,
             "Id": image.id,
@@ -68,11 +69,13 @@ async def summaries(
         }
         if version < (1, 43) and not image.repo_tags and not image.repo_digests:
             row |= {"RepoDigests": ["<none>@<none>"], "RepoTags": ["<none>:<none>"]}
-        rows.append(row | ({"VirtualSize": image.size_bytes} if version < (1, 44) else {}))
+        if version < (1, 44):
+            row["VirtualSize"] = image.size_bytes
+        rows.append(row)
     return rows
 
 
-async def document(engine: Engine, name: str, version: Version) -> dict[str, Any]:
+async def document(engine: Engine, name: str, version: Version) -> JsonObject:
     """What ``docker image inspect`` shows. Raises NotFound, BadRequest."""
     response = await inspect(engine, name)
     steps = (await engine.images.History(pb.HistoryRequest(image=response.image.id))).entries
@@ -90,7 +93,7 @@ async def document(engine: Engine, name: str, version: Version) -> dict[str, Any
     }
 
 
-async def history(engine: Engine, name: str) -> list[dict[str, Any]]:
+async def history(engine: Engine, name: str) -> list[JsonObject]:
     """The rows of ``docker history``. Raises NotFound, BadRequest."""
     steps = (await engine.images.History(pb.HistoryRequest(image=(await find(engine, name)).id))).entries
     tags = {image.id: [*map(familiar, image.repo_tags)] for image in await all_images(engine)}
@@ -124,7 +127,7 @@ async def require_platform(engine: Engine, name: str, platform: str) -> None:
         )
 
 
-async def prune(engine: Engine, filters: Filters) -> dict[str, Any]:
+async def prune(engine: Engine, filters: Filters) -> PruneReport:
     """Remove untagged images that no container or pod uses. With ``dangling=false``, also remove tagged ones."""
     with_tags = filters.flag("dangling") is False
     used = {container.image_id for container in engine.containers.all()}

@@ -5,13 +5,14 @@ import json
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import Any
 
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound, Unauthorized
 from cri_runtime.engine.images.names import find, inspect, reference_of
+from cri_runtime.engine.model.response_types import JsonObject
 from cri_runtime.images.docker_format import repository
 from cri_runtime.images.oci.reference import Reference
+from knarr.containers.docker_responses import JsonMessage, ProgressDetail
 from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host
 from knarr.rpc.blocking_client import CallFailed
 from protos.knarr import images_pb2 as pb
@@ -21,10 +22,8 @@ _PUSHING = {"pushing": "Pushing", "exists": "Layer already exists", "mounted": "
 _ARCHITECTURES = ("386", "amd64", "arm", "arm64", "loong64", "mips64le", "ppc64le", "riscv64", "s390x")
 _ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "386", "armhf": "arm"}
 
-Line = dict[str, Any]
 
-
-def decode_auth_header(header: str) -> dict[str, Any]:
+def decode_auth_header(header: str) -> dict[str, object]:
     """Pure: decode ``X-Registry-Auth`` or ``X-Registry-Config``. As in Docker, an invalid header counts as empty."""
     with suppress(ValueError):
         document = json.loads(base64.urlsafe_b64decode(header + "=="))
@@ -32,7 +31,7 @@ def decode_auth_header(header: str) -> dict[str, Any]:
     return {}
 
 
-def login_of(config: Mapping[str, Any]) -> pb.Auth | None:
+def login_of(config: Mapping[str, object]) -> pb.Auth | None:
     """Pure: the credentials in Docker's AuthConfig, or None, which lets the runtime choose them."""
     fields = {name.lower(): value for name, value in config.items() if isinstance(value, str)}
     if not fields.get("username"):
@@ -48,7 +47,7 @@ def login_of(config: Mapping[str, Any]) -> pb.Auth | None:
     return login if login.username or login.registry_token or login.identity_token else None
 
 
-def logins_of(configs: Mapping[str, Any]) -> dict[str, pb.Auth]:
+def logins_of(configs: Mapping[str, object]) -> dict[str, pb.Auth]:
     """Pure: the logins by registry, from AuthConfigs by address. Of several for a registry, the shortest address wins.
 
     Docker Hub's browser login stores its OAuth tokens as two more entries, which are not logins of the registry.
@@ -56,7 +55,7 @@ def logins_of(configs: Mapping[str, Any]) -> dict[str, pb.Auth]:
     logins: dict[str, pb.Auth] = {}
     for address in sorted(configs, key=lambda address: (address != HUB_LOGIN_KEY, len(address))):
         is_token = address in HUB_SESSION_KEYS
-        if not is_token and isinstance(configs[address], dict) and (login := login_of(configs[address])):
+        if not is_token and isinstance(config := configs[address], dict) and (login := login_of(config)):
             logins.setdefault(registry_of(address), login)
     return logins
 
@@ -103,7 +102,7 @@ def _registry_errors(reference: Reference) -> Iterator[None]:
         raise
 
 
-async def distribution(engine: Engine, reference: Reference, login: pb.Auth | None) -> dict[str, Any]:
+async def distribution(engine: Engine, reference: Reference, login: pb.Auth | None) -> JsonObject:
     """The descriptor and the platforms that a name has in its registry. Raises NotFound, CallFailed."""
     with _registry_errors(reference):
         response = await engine.images.Resolve(pb.RemoteRequest(image=str(reference), auth=login))
@@ -114,7 +113,9 @@ async def distribution(engine: Engine, reference: Reference, login: pb.Auth | No
     }
 
 
-async def pull(engine: Engine, reference: Reference, platform: str, login: pb.Auth | None) -> AsyncIterator[Line]:
+async def pull(
+    engine: Engine, reference: Reference, platform: str, login: pb.Auth | None
+) -> AsyncIterator[JsonMessage]:
     """Pull an image, or all tags of a repository if ``reference`` has no tag or digest. Raises NotFound, CallFailed."""
     is_new = False
     with _registry_errors(reference):
@@ -138,9 +139,11 @@ async def pull(engine: Engine, reference: Reference, platform: str, login: pb.Au
     }
 
 
-async def _pull_one(engine: Engine, reference: Reference, platform: str, login: pb.Auth | None) -> AsyncIterator[Line]:
+async def _pull_one(
+    engine: Engine, reference: Reference, platform: str, login: pb.Auth | None
+) -> AsyncIterator[JsonMessage]:
     """Pull one image. The heading is delayed until the registry responds, so an error can still set the HTTP status."""
-    heading: list[Line] = [{"status": f"Pulling from {reference.path}", "id": reference.selector}]
+    heading: list[JsonMessage] = [{"status": f"Pulling from {reference.path}", "id": reference.selector}]
     downloads: list[str] = []
     async for progress in engine.images.Pull(pb.PullRequest(image=str(reference), platform=platform, auth=login)):
         if progress.status == "waiting":
@@ -157,7 +160,7 @@ async def _pull_one(engine: Engine, reference: Reference, platform: str, login: 
         yield _layer_line(digest, "Pull complete")
 
 
-async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> AsyncIterator[Line]:
+async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> AsyncIterator[JsonMessage]:
     """Push an image, or all tags of a repository if ``reference`` has no tag. Raises EngineError, CallFailed."""
     yield {"status": f"The push refers to repository [{reference.name}]"}
     images = (await engine.images.List(pb.ListRequest(reference=str(reference)))).images
@@ -183,8 +186,8 @@ async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> A
         engine.events.publish("image", "push", target.familiar, {**pushed.image.labels, "name": repository(name)})
 
 
-def _layer_line(digest: str, status: str, progress: pb.Progress | None = None) -> Line:
-    detail = {}
+def _layer_line(digest: str, status: str, progress: pb.Progress | None = None) -> JsonMessage:
+    detail: ProgressDetail = {}
     if progress is not None and progress.status in ("downloading", "pushing"):
         detail = {"current": progress.current_bytes, "total": progress.total_bytes}
     return {"status": status, "progressDetail": detail, "id": digest.partition(":")[2][:12]}

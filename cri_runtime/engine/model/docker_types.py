@@ -297,3 +297,12 @@ class Health(TypedDict):
     Status: str
     FailingStreak: int
     Log: list[HealthResult]
+
+
+class OciImage(TypedDict, total=False):
+    """The fields of an image's OCI config that the engine reads. It is not decoded, so any may be absent."""
+
+    os: str
+    architecture: str
+    variant: str
+    config: dict[str, object] | None

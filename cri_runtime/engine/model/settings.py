@@ -12,8 +12,6 @@ from cri_runtime.engine.model.docker_types import (
     Config,
     HealthConfig,
     HostConfig,
-    Resources,
-    RestartPolicy,
 )
 from cri_runtime.engine.model.record import NamespaceMode
 from cri_runtime.engine.model.restarts import check_policy, has_policy
@@ -28,8 +26,7 @@ LOG_SIZE, LOG_FILES = "20m", "5"
 LOG_DRIVERS = ("json-file", "local", "none")
 TRUE, FALSE = ("1", "t", "true"), ("0", "f", "false")
 HEALTH_TIMES: Final = ("Interval", "Timeout", "StartPeriod", "StartInterval")
-CONFIG, HOST_CONFIG = schema_of(Config), schema_of(HostConfig)
-RESOURCES, RESTART_POLICY = schema_of(Resources), schema_of(RestartPolicy)
+HOST_CONFIG = schema_of(HostConfig)
 SHARED_MODES: tuple[NamespaceMode, ...] = ("PidMode", "IpcMode")
 """The fields besides NetworkMode that may be ``container:NAME``."""
 

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from typing import Literal
 
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.filters import Filters
@@ -10,9 +11,11 @@ from cri_runtime.engine.model.docker_types import (
     Config,
     HostConfig,
 )
-from cri_runtime.engine.model.record import Container, Document, Mount
+from cri_runtime.engine.model.record import Container, Mount
+from cri_runtime.engine.model.response_types import EndpointSettings, JsonObject, ListEntry, NetworkSettings
 from cri_runtime.engine.model.settings import parse_port, security_options
 from cri_runtime.pod.system_paths import MASKED, READONLY
+from knarr.containers.docker_responses import Port
 from knarr.formats.units import human_duration
 from protos.knarr.pods_pb2 import ContainerLayout
 
@@ -28,8 +31,8 @@ HOST_OMITTED = ("Mounts", "Annotations", "StorageOpt", "Tmpfs", "Sysctls")
 
 
 def to_inspect_response(
-    container: Container, layout: ContainerLayout, network: Document, exec_ids: list[str]
-) -> Document:
+    container: Container, layout: ContainerLayout, network: NetworkSettings, exec_ids: list[str]
+) -> JsonObject:
     """Return the inspect response. ``network`` is the NetworkSettings."""
     state, pid = container.state, container.pid
     files = {mount.target: mount.source for mount in layout.mounts}
@@ -82,14 +85,14 @@ def to_inspect_response(
     }
 
 
-def _config(config: Config) -> Document:
+def _config(config: Config) -> JsonObject:
     fields = {name: value for name, value in config.items() if name not in OMITTED or _is_set(value)}
     if health := config["Healthcheck"]:
         fields["Healthcheck"] = _omit_empty(health)
     return fields
 
 
-def _host_config(host: HostConfig) -> Document:
+def _host_config(host: HostConfig) -> JsonObject:
     fields = {name: value for name, value in host.items() if value or name not in HOST_OMITTED}
     if host["Mounts"]:
         fields["Mounts"] = [*map(_omit_empty, host["Mounts"])]
@@ -105,9 +108,9 @@ def _host_config(host: HostConfig) -> Document:
     return fields
 
 
-def _omit_empty(struct: Mapping[str, object]) -> Document:
+def _omit_empty(struct: Mapping[str, object]) -> JsonObject:
     """Go's ``omitempty`` on all fields of a struct and of the structs in it. A pointer to an empty struct stays."""
-    fields: Document = {}
+    fields: JsonObject = {}
     for name, value in struct.items():
         if isinstance(value, dict) and name not in ("Labels", "Options"):  # these are maps
             fields[name] = _omit_empty(value)
@@ -120,13 +123,16 @@ def _is_set(value: object) -> bool:
     return bool(value) or (type(value) is int)
 
 
-def to_list_entry(container: Container, network: Document) -> Document:
+def to_list_entry(container: Container, network: NetworkSettings) -> ListEntry:
     """Return the entry for ``docker ps``. ``network`` is the NetworkSettings."""
-    ports = []
+    ports: list[Port] = []
     for text, bindings in (network.get("Ports") or {}).items():
         number, protocol = parse_port(text)
-        published = [{"IP": binding["HostIp"], "PublicPort": int(binding["HostPort"])} for binding in bindings or ()]
-        ports += [{"PrivatePort": number, "Type": protocol, **binding} for binding in published or [{}]]
+        port: Port = {"PrivatePort": number, "Type": protocol}
+        if bindings:
+            ports += [{**port, "IP": binding["HostIp"], "PublicPort": int(binding["HostPort"])} for binding in bindings]
+        else:
+            ports.append(port)
     program, *arguments = container.command
     return {
         "Id": container.id,
@@ -171,12 +177,12 @@ def _since(time_ns: int) -> str:
     return human_duration(max(time.time() - time_ns / 1e9, 0))
 
 
-def _mount_points(container: Container) -> list[Document]:
+def _mount_points(container: Container) -> list[JsonObject]:
     short = container.host["Tmpfs"] or {}  # Docker lists these only in HostConfig
     return [_mount_point(mount) for mount in container.mounts if mount.kind != "tmpfs" or mount.target not in short]
 
 
-def _mount_point(mount: Mount) -> Document:
+def _mount_point(mount: Mount) -> JsonObject:
     return {
         "Type": mount.kind,
         **({"Name": mount.name, "Driver": "local"} if mount.kind == "volume" else {}),
@@ -206,12 +212,12 @@ def check_filters(filters: Filters) -> None:
 
 
 def matches_filters(
-    container: Container, row: Document, filters: Filters, find: Callable[[str], Container], image_ids: list[str]
+    container: Container, row: ListEntry, filters: Filters, find: Callable[[str], Container], image_ids: list[str]
 ) -> bool:
     """Whether a container and its list entry match the filters. ``image_ids`` are the images matching ``ancestor``."""
     networks, state = row["NetworkSettings"]["Networks"], container.state
 
-    def has_port(key: str) -> Callable[[str], bool]:
+    def has_port(key: Literal["PublicPort", "PrivatePort"]) -> Callable[[str], bool]:
         def test(text: str) -> bool:
             numbers, _, protocol = text.partition("/")
             first, last = (parse_port(number)[0] for number in (numbers.split("-") * 2)[:2])
@@ -241,5 +247,5 @@ def matches_filters(
     )
 
 
-def _has_network_id(networks: Document, prefix: str) -> bool:
+def _has_network_id(networks: Mapping[str, EndpointSettings], prefix: str) -> bool:
     return any(endpoint.get("NetworkID", "").startswith(prefix) for endpoint in networks.values())

@@ -17,7 +17,7 @@ from pathlib import Path
 from cri_runtime.engine import stored
 from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidden, NotFound
 from cri_runtime.engine.events import Events
-from cri_runtime.engine.model.record import Document
+from cri_runtime.engine.model.request_types import NetworkCreate
 from cri_runtime.engine.networks.bridges import Bridges, allocation_lock
 from cri_runtime.engine.networks.definition import (
     NAME,
@@ -95,8 +95,8 @@ class Catalog:
             raise NotFound(f"network {name} not found")
         return network
 
-    async def create(self, request: Document) -> Network:
-        """Create a network with its bridge, from a request with the schema ``definition.REQUEST``."""
+    async def create(self, request: NetworkCreate) -> Network:
+        """Create a network with its bridge."""
         network = from_request(request, secrets.token_hex(32), time.time_ns())
         async with self._lock:
             if network.name in self._by_name:

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_netw
 from typing import Any, TypedDict, cast
 
 from cri_runtime.engine.errors import BadRequest, Forbidden, NotFound, Unsupported
-from cri_runtime.engine.go_json import Map, NoAction, Pointer
+from cri_runtime.engine.model.request_types import NetworkCreate
 from cri_runtime.linux.links import Prefix
 from cri_runtime.network.types import Subnet, UserNetwork
 
@@ -35,27 +35,9 @@ SWARM_ONLY = (
     "and try again."
 )
 
-POOL = {"Subnet": str, "IPRange": str, "Gateway": str, "AuxiliaryAddresses": Map(str)}
-REQUEST = {
-    "Name": str,
-    "Driver": str,
-    "Scope": str,
-    "Internal": bool,
-    "Attachable": bool,
-    "Ingress": bool,
-    "ConfigOnly": bool,
-    "ConfigFrom": {"Network": str},
-    "IPAM": {"Driver": str, "Config": [POOL], "Options": Map(str)},
-    "EnableIPv4": Pointer(bool),
-    "EnableIPv6": bool,
-    "Options": Map(str),
-    "Labels": Map(str),
-    "CheckDuplicate": NoAction,  # names are always unique
-}
-
 
 class Pool(TypedDict, total=False):
-    """A subnet with the schema POOL, without its empty fields. A stored one has at least Subnet and Gateway."""
+    """An IPAMConfig without its empty fields. A stored one has at least Subnet and Gateway."""
 
     Subnet: str
     IPRange: str
@@ -121,8 +103,8 @@ def predefined(name: str) -> Network:
     return Network(hashlib.sha256(name.encode()).hexdigest(), name)
 
 
-def from_request(request: dict[str, Any], id: str, now_ns: int) -> Network:
-    """Create a Network from a request with the schema REQUEST, including its explicit subnets. Raises EngineError."""
+def from_request(request: NetworkCreate, id: str, now_ns: int) -> Network:
+    """Create a Network from a request, including its explicit subnets. Raises EngineError."""
     _check_kind(request)
     options = request["Options"] or {}
     for name, value in options.items():
@@ -150,7 +132,7 @@ def from_request(request: dict[str, Any], id: str, now_ns: int) -> Network:
     return network
 
 
-def unsupported_settings(request: dict[str, Any]) -> Iterator[str]:
+def unsupported_settings(request: NetworkCreate) -> Iterator[str]:
     """The settings of a valid request that have no effect, named for a warning."""
     for name, value in (request["Options"] or {}).items():
         if name not in OPTIONS and not (name in _GATEWAY_MODES and value == "nat"):
@@ -169,7 +151,7 @@ def join_errors(errors: Sequence[str]) -> str:
     return errors[0] if len(errors) == 1 else "\n".join(f"* {error}" for error in errors)
 
 
-def _check_kind(request: dict[str, Any]) -> None:
+def _check_kind(request: NetworkCreate) -> None:
     name, driver, ipam = request["Name"], request["Driver"] or "bridge", request["IPAM"]["Driver"] or "default"
     if name in PREDEFINED or name == "default":
         raise Forbidden(f"operation is not permitted on predefined {name} network ")

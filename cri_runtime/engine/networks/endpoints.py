@@ -7,18 +7,19 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.go_json import decode, schema_of, zero_value
+from cri_runtime.engine.go_json import decode, zero_value
 from cri_runtime.engine.model.docker_types import (
     Config,
     Endpoint,
     EndpointIPAMConfig,
     HostConfig,
+    PortBinding,
 )
-from cri_runtime.engine.model.record import Container, Document, Port
+from cri_runtime.engine.model.record import Container, Port
+from cri_runtime.engine.model.response_types import Addresses, EndpointSettings, NetworkSettings
 from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, join_errors, try_parse
 from cri_runtime.linux.links import Address, mac_of
 
-ENDPOINT = schema_of(Endpoint)
 IFNAME, SYSCTLS = "com.docker.network.endpoint.ifname", "com.docker.network.endpoint.sysctls"
 SYSCTL = re.compile(r"net\.(ipv4|ipv6)\.(conf|neigh)\.IFNAME\.(\w+)=(.+)", re.IGNORECASE)
 HOST_GATEWAY = "host-gateway"
@@ -29,7 +30,7 @@ IS_SHARED = (
 
 
 def normalize(container: Container) -> dict[str, Endpoint]:
-    """Normalize a container's endpoints to the schema ENDPOINT, with the network mode's first. Raises BadRequest."""
+    """Normalize a container's endpoints, with the network mode's first. Raises BadRequest."""
     if container.joined or container.config["NetworkDisabled"]:
         return {}
     requested = {BRIDGE if name == "default" else name: endpoint for name, endpoint in container.endpoints.items()}
@@ -181,16 +182,19 @@ def id_of(sandbox_id: str, network: Network) -> str:
 
 def endpoint_settings(
     container: Container, endpoint: Endpoint, network: Network | None, ips: Sequence[str]
-) -> Document:
+) -> EndpointSettings:
     """Return Docker's EndpointSettings. ``ips`` are the addresses of a running container."""
     pools = [(pool["Gateway"], int(pool["Subnet"].partition("/")[2])) for pool in network.pools] if network else []
     (ip, ip6), (v4, v6) = [*ips, "", ""][:2], [*pools[: len(ips)], ("", 0), ("", 0)][:2]
     is_internal = network and network.is_internal
     return {
-        **endpoint,
         "IPAMConfig": endpoint["IPAMConfig"]
         and {name: value for name, value in endpoint["IPAMConfig"].items() if value},
+        "Links": endpoint["Links"],
+        "Aliases": endpoint["Aliases"],
         "MacAddress": endpoint["MacAddress"].lower() or (mac_of(ip_address(ip)).hex(":") if ip else ""),
+        "DriverOpts": endpoint["DriverOpts"],
+        "GwPriority": endpoint["GwPriority"],
         "NetworkID": network.id if network else "",
         "EndpointID": id_of(container.sandbox_id, network) if network and container.is_running else "",
         "Gateway": "" if is_internal else v4[0],
@@ -203,14 +207,15 @@ def endpoint_settings(
     }
 
 
-def network_settings(endpoints: dict[str, Document], exposed: list[Port], ports: list[Port], key: str) -> Document:
+def network_settings(
+    endpoints: dict[str, EndpointSettings], exposed: list[Port], ports: list[Port], key: str
+) -> NetworkSettings:
     """Docker's NetworkSettings. ``endpoints`` come from :func:`endpoint_settings`; ``key`` is the namespace's path."""
-    bindings: dict[str, list[Document]] = {}
+    bindings: dict[str, list[PortBinding]] = {}
     for port in ports:
-        binding = {"HostIp": port.host_ip or "0.0.0.0", "HostPort": str(port.host_port)}
+        binding: PortBinding = {"HostIp": port.host_ip or "0.0.0.0", "HostPort": str(port.host_port)}
         bindings.setdefault(port.inside, []).append(binding)
-    texts = ("EndpointID", "Gateway", "GlobalIPv6Address", "IPAddress", "IPv6Gateway", "MacAddress")
-    default = dict.fromkeys(texts, "") | {"GlobalIPv6PrefixLen": 0, "IPPrefixLen": 0}
+    bridge: Addresses = endpoints.get(BRIDGE) or zero_value(Addresses)
     return {
         "Bridge": "",
         "SandboxID": key.removesuffix("/netns").rpartition("/")[2],
@@ -221,6 +226,13 @@ def network_settings(endpoints: dict[str, Document], exposed: list[Port], ports:
         "LinkLocalIPv6PrefixLen": 0,
         "SecondaryIPAddresses": None,
         "SecondaryIPv6Addresses": None,
-        **{name: endpoints.get(BRIDGE, default)[name] for name in default},
+        "EndpointID": bridge["EndpointID"],
+        "Gateway": bridge["Gateway"],
+        "GlobalIPv6Address": bridge["GlobalIPv6Address"],
+        "IPAddress": bridge["IPAddress"],
+        "IPv6Gateway": bridge["IPv6Gateway"],
+        "MacAddress": bridge["MacAddress"],
+        "GlobalIPv6PrefixLen": bridge["GlobalIPv6PrefixLen"],
+        "IPPrefixLen": bridge["IPPrefixLen"],
         "Networks": dict(sorted(endpoints.items())),
     }

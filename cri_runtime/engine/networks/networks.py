@@ -20,7 +20,8 @@ from cri_runtime.engine.errors import (
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.go_json import decode, zero_value
 from cri_runtime.engine.model.docker_types import Endpoint
-from cri_runtime.engine.model.record import Container, Document
+from cri_runtime.engine.model.record import Container
+from cri_runtime.engine.model.response_types import NetworkSettings
 from cri_runtime.engine.model.translate import SandboxConnections
 from cri_runtime.engine.networks import endpoints, files, ports
 from cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
@@ -340,7 +341,7 @@ class Networks:
         await self.catalog.remove(network)
 
     async def connect(self, container: Container, name: str, endpoint: Endpoint) -> None:
-        """Connect a running or stopped container to a network. ``endpoint`` has the schema ENDPOINT."""
+        """Connect a running or stopped container to a network."""
         network = self.catalog.find(name)
         if container.joined:
             raise BadRequest(endpoints.IS_SHARED)
@@ -392,7 +393,7 @@ class Networks:
         container.host["Links"] = remaining or None
         container.save_settings()
 
-    def settings(self, container: Container) -> Document:
+    def settings(self, container: Container) -> NetworkSettings:
         """The NetworkSettings of inspect."""
         member, settings = self._members.get(container.id), {}
         for name, endpoint in container.endpoints.items():

@@ -4,17 +4,18 @@ import asyncio
 import json
 import os
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any
 
 from cri_runtime.engine.containers.lifecycle import Lifecycle
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
-from cri_runtime.engine.go_json import decode, schema_of
+from cri_runtime.engine.go_json import decode
 from cri_runtime.engine.model.docker_types import (
     ExecConfig,
 )
 from cri_runtime.engine.model.record import Container
+from cri_runtime.engine.model.response_types import JsonObject
 from cri_runtime.engine.model.start_errors import exec_error
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys
@@ -24,7 +25,6 @@ from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background
 from protos.cri import runtime_pb2 as cri
 
-CONFIG = schema_of(ExecConfig)
 RETENTION_S = 300.0
 """How long an exec instance is kept after it has exited, or if it is never started."""
 RESIZE_TIMEOUT_S = 10.0
@@ -62,7 +62,7 @@ class Exec:
         attached = {STDOUT: self.config["AttachStdout"], STDERR: self.config["AttachStderr"]}
         return [stream for stream, is_attached in attached.items() if is_attached]
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> JsonObject:
         """Docker's ExecInspect."""
         config = self.config
         process = {"tty": config["Tty"], "entrypoint": config["Cmd"][0], "arguments": config["Cmd"][1:]}
@@ -113,7 +113,7 @@ class Execs:
             if command.container is container and command.exit_code is None
         ]
 
-    def create(self, container: Container, request: dict[str, Any]) -> Exec:
+    def create(self, container: Container, request: Mapping[str, object]) -> Exec:
         """Create an exec instance. ``request`` has fields of ExecConfig. Raises BadRequest, Conflict, Unsupported."""
         config = decode(request, ExecConfig)
         if not config["Cmd"]:
@@ -256,7 +256,7 @@ def _require_runnable(container: Container) -> None:
         raise Conflict(f"Container {container.id} is paused, unpause the container before exec")
 
 
-def _overrides(config: ExecConfig) -> dict[str, Any]:
+def _overrides(config: ExecConfig) -> dict[str, object]:
     """Pure: the options in which a command differs from the container's main process. CRI has no fields for them."""
     options = {"user": config["User"], "cwd": config["WorkingDir"], "privileged": config["Privileged"]}
     options["env_words"] = len(_env(config))

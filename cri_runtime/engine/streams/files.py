@@ -10,12 +10,13 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 from cri_runtime.engine.containers.attempts import resolve_subpath
 from cri_runtime.engine.containers.rootfs import root_of_running
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound
 from cri_runtime.engine.model.record import Container
+from cri_runtime.engine.model.response_types import PathStat
 from cri_runtime.engine.model.views import timestamp
 from cri_runtime.engine.runtime import Runtime, runtime_paths
 from cri_runtime.engine.volumes import Volumes
@@ -23,6 +24,7 @@ from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.layers.tree import Rel, resolve, split
 from cri_runtime.pod.rootfs import Bind, mount_root
 from knarr.concurrency.tasks import in_thread
+from knarr.containers.docker_responses import Change
 from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.id_swap import IdSwap
@@ -123,7 +125,7 @@ class Files:
                 root = await _open_tree(stack, mount_root(await self._runtime.layout(container.cri_id)))
             yield root
 
-    async def changes(self, container: Container) -> list[dict[str, Any]]:
+    async def changes(self, container: Container) -> list[Change]:
         """List the container's changes relative to its image. Raises CallFailed, OSError."""
         async with container.lock:
             layout = await self._runtime.layout(container.cri_id)
@@ -156,7 +158,7 @@ def clean_path(path: str) -> str:
     return plain.rstrip("/") + ending or "/"
 
 
-def stat_of(container: Container, root: int, path: str) -> dict[str, Any]:
+def stat_of(container: Container, root: int, path: str) -> PathStat:
     """Docker's PathStat of a client's path. Raises EngineError."""
     if not path or "\0" in path:
         raise BadRequest("bad parameter: path cannot be empty or contain a null byte")

@@ -3,12 +3,12 @@
 import os
 import pwd
 import time
-from typing import Any
 
 from cri_runtime.cgroups import Cgroups, Usage
 from cri_runtime.cgroups.files import read
 from cri_runtime.engine.errors import EngineError, Unsupported
 from cri_runtime.engine.model.views import timestamp
+from knarr.containers.docker_responses import BlkioEntry, CpuStats, MemoryStats, NetworkStats, Processes, Sample
 from knarr.linux import procfs
 from knarr.processes import subprocesses
 
@@ -25,26 +25,35 @@ IO_LISTS = (
 )
 
 
-def sample(cgroups: Cgroups, cgroup: str, pid: int, has_network: bool) -> dict[str, Any]:
+def sample(cgroups: Cgroups, cgroup: str, pid: int, has_network: bool) -> Sample:
     """Return Docker's current stats. ``pid`` is the container's main process, or 0 if it is not running."""
     usage = cgroups.usage(cgroup) if cgroup and pid else None
     counters = cgroups.counters(cgroup) if usage else {}
-    blkio: dict[str, Any] = {f"{name}_recursive": None for name in IO_LISTS}
-    stats = {"read": timestamp(time.time_ns() if usage else 0), "pids_stats": {}, "blkio_stats": blkio, "num_procs": 0}
-    stats |= {"storage_stats": {}, "cpu_stats": _cpu(usage, counters), "memory_stats": {}}
+    stats: Sample = {
+        "read": timestamp(time.time_ns() if usage else 0),
+        "pids_stats": {},
+        "blkio_stats": {f"{name}_recursive": None for name in IO_LISTS},
+        "num_procs": 0,
+        "storage_stats": {},
+        "cpu_stats": _cpu(usage, counters),
+        "memory_stats": {},
+    }
     if usage is None:
         return stats
     directory = cgroups.join(cgroup).directory
-    blkio |= parse_io(read(f"{directory}/io.stat") if directory else "")
-    limit = {"limit": counters["threads_max"]} if "threads_max" in counters else {}
-    stats |= {"pids_stats": {"current": usage.pids, **limit}, "memory_stats": _memory(usage, counters)}
-    networks = _networks(pid) if has_network else {}
-    return stats | ({"networks": networks} if networks else {})
+    stats["blkio_stats"].update(parse_io(read(f"{directory}/io.stat") if directory else ""))
+    stats["pids_stats"]["current"] = usage.pids
+    if "threads_max" in counters:
+        stats["pids_stats"]["limit"] = counters["threads_max"]
+    stats["memory_stats"] = _memory(usage, counters)
+    if has_network and (networks := _networks(pid)):
+        stats["networks"] = networks
+    return stats
 
 
-def _cpu(usage: Usage | None, counters: dict[str, int]) -> dict[str, Any]:
+def _cpu(usage: Usage | None, counters: dict[str, int]) -> CpuStats:
     names = {"periods": "periods", "throttled_periods": "throttled_periods", "throttled_time": "throttled_ns"}
-    stats: dict[str, Any] = {
+    stats: CpuStats = {
         "cpu_usage": {
             "total_usage": usage.cpu_ns if usage else 0,
             "usage_in_kernelmode": counters.get("cpu_system_ns", 0),
@@ -58,7 +67,7 @@ def _cpu(usage: Usage | None, counters: dict[str, int]) -> dict[str, Any]:
     return stats
 
 
-def _memory(usage: Usage, counters: dict[str, int]) -> dict[str, Any]:
+def _memory(usage: Usage, counters: dict[str, int]) -> MemoryStats:
     """Report the details under both their cgroup v1 and v2 names, because clients read either."""
     host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     details = {
@@ -78,9 +87,9 @@ def _memory(usage: Usage, counters: dict[str, int]) -> dict[str, Any]:
     }
 
 
-def parse_io(text: str) -> dict[str, list[dict[str, Any]]]:
+def parse_io(text: str) -> dict[str, list[BlkioEntry]]:
     """Pure: Docker's lists of bytes and of operations, from ``io.stat`` of cgroup v2."""
-    lists: dict[str, list[dict[str, Any]]] = {"io_service_bytes_recursive": [], "io_serviced_recursive": []}
+    lists: dict[str, list[BlkioEntry]] = {"io_service_bytes_recursive": [], "io_serviced_recursive": []}
     for device, *words in map(str.split, text.splitlines()):
         major, minor = map(int, device.split(":"))
         values = {name: value for name, _, value in (word.partition("=") for word in words)}
@@ -90,7 +99,7 @@ def parse_io(text: str) -> dict[str, list[dict[str, Any]]]:
     return lists
 
 
-def _networks(pid: int) -> dict[str, dict[str, int]]:
+def _networks(pid: int) -> dict[str, NetworkStats]:
     try:
         devices = procfs.network_devices(pid)
     except OSError:
@@ -110,7 +119,7 @@ def _networks(pid: int) -> dict[str, dict[str, int]]:
     }
 
 
-async def top(pids: list[int], ps_args: str) -> dict[str, Any]:
+async def top(pids: list[int], ps_args: str) -> Processes:
     """The processes as ``ps -ef`` shows them, or as the host's ps does with ``ps_args``. Raises EngineError."""
     if ps_args.strip() in ("", "-ef"):
         return {"Titles": TITLES, "Processes": [row for pid in pids if (row := process_row(pid))]}
@@ -123,7 +132,7 @@ async def top(pids: list[int], ps_args: str) -> dict[str, Any]:
     return parse_ps(result.stdout.decode(errors="replace"), pids)
 
 
-def parse_ps(text: str, pids: list[int]) -> dict[str, Any]:
+def parse_ps(text: str, pids: list[int]) -> Processes:
     """Pure: the rows of ``pids`` in the output of ps. The last column may have spaces. Raises EngineError."""
     header, _, lines = text.partition("\n")
     if "PID" not in (titles := header.split()):

@@ -5,7 +5,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine.containers.containers import Containers
@@ -20,6 +19,7 @@ from cri_runtime.engine.streams.files import Files
 from cri_runtime.engine.streams.logs import LogOptions, read_log
 from cri_runtime.engine.volumes import Volumes
 from knarr.concurrency.tasks import race
+from knarr.containers.docker_responses import Processes, Stats
 
 SAMPLE_S = 1.0
 
@@ -123,7 +123,7 @@ class Streams:
         ended = self._console(container).ended if follow and container.is_running else None
         return read_log(container.log_path, options, ended)
 
-    async def stats_of(self, container: Container) -> AsyncGenerator[dict[str, Any], None]:
+    async def stats_of(self, container: Container) -> AsyncGenerator[Stats, None]:
         """Yield Docker's stats immediately and then every second, until the container is removed."""
         cgroups, has_network = detect(), container.host["NetworkMode"] != "host"
         previous = stats.sample(cgroups, "", 0, has_network)
@@ -131,14 +131,19 @@ class Streams:
         try:
             while not removed.done():
                 now = stats.sample(cgroups, container.cgroup, container.pid, has_network)
-                names = {"name": f"/{container.name}", "id": container.id}
-                yield {**now, "preread": previous["read"], "precpu_stats": previous["cpu_stats"], **names}
+                yield {
+                    **now,
+                    "preread": previous["read"],
+                    "precpu_stats": previous["cpu_stats"],
+                    "name": f"/{container.name}",
+                    "id": container.id,
+                }
                 previous = now
                 await asyncio.wait([removed], timeout=SAMPLE_S)
         finally:
             removed.cancel()
 
-    async def top(self, container: Container, ps_args: str) -> dict[str, Any]:
+    async def top(self, container: Container, ps_args: str) -> Processes:
         """List the processes in a container's cgroup, excluding others that share its PID namespace."""
         require_running(container)
         processes = await stats.top(detect().pids(container.cgroup) if container.cgroup else [], ps_args)

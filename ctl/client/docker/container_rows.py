@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from ctl.lib.printing.formatting import ago, human_size
 
 if TYPE_CHECKING:
-    from ctl.client.docker.responses import ContainerSummary, Port
+    from knarr.containers.docker_responses import ContainerSummary, Port
 
 COMMAND_CHARACTERS = 20
 

@@ -20,15 +20,21 @@ if TYPE_CHECKING:
     from typing import Any
 
     from ctl.client.context import Context
-    from ctl.client.docker.responses import (
+    from knarr.containers.docker_responses import (
         Change,
         ContainerDetails,
         ContainerSummary,
+        Created,
+        DiskUsage,
         ExecDetails,
+        Exit,
         ImageDetails,
         Info,
         Network,
         Processes,
+        PruneReport,
+        Resource,
+        Stats,
         Volume,
     )
 
@@ -101,6 +107,11 @@ class Client:
         image: ImageDetails = self.get(f"/images/{name}/json")
         return image
 
+    def inspect_resource(self, path: str) -> Resource:
+        """The network or volume at ``path``."""
+        resource: Resource = self.get(path)
+        return resource
+
     def list_networks(self, **query: object) -> list[Network]:
         """The networks that ``query`` selects."""
         networks: list[Network] = self.get("/networks", **query)
@@ -116,11 +127,36 @@ class Client:
         info: Info = self.get("/info")
         return info
 
+    def stats(self, path: str) -> Stats:
+        """One sample of the resource usage of the container at ``path``."""
+        stats: Stats = self.get(f"{path}/stats", **{"stream": False, "one-shot": True})
+        return stats
+
+    def disk_usage(self) -> DiskUsage:
+        """All images, containers, volumes and cached build steps, with their sizes."""
+        usage: DiskUsage = self.get("/system/df")
+        return usage
+
+    def create(self, path: str, body: Mapping[str, object] | None = None, /, **query: object) -> Created:
+        """A POST that creates an object."""
+        created: Created = self.post(path, body, **query)
+        return created
+
+    def wait(self, path: str) -> int:
+        """Wait until the container at ``path`` is not running, and return its exit code."""
+        result: Exit = self.post(f"{path}/wait")
+        return result["StatusCode"]
+
+    def prune(self, kind: str, **query: object) -> PruneReport:
+        """Remove the unused objects of a kind, such as ``volumes``."""
+        report: PruneReport = self.post(f"/{kind}/prune", **query)
+        return report
+
     def post(self, path: str, body: Any = None, /, **query: object) -> Any:
         """The JSON response to a POST; None if it is empty, as for 204 and 304."""
         return self.open("POST", path, body, **query).json()
 
-    def delete(self, path: str, /, **query: object) -> Any:
+    def delete(self, path: str, /, **query: object) -> object:
         """The JSON response to a DELETE; None if it is empty."""
         return self.open("DELETE", path, **query).json()
 

@@ -4,12 +4,15 @@ import json
 import sys
 from base64 import urlsafe_b64encode
 from types import SimpleNamespace
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ctl.client.docker.engine import Client
 from ctl.client.images.credentials import find_login
 from ctl.lib.console.progress import Transfer
 from ctl.lib.errors import CtlError
+
+if TYPE_CHECKING:
+    from knarr.containers.docker_responses import JsonMessage
 
 STATES = {"Downloading": "downloading", "Extracting": "unpacking"}
 """Maps the API's layer states to those of ``Transfer``."""
@@ -41,7 +44,7 @@ def with_default_tag(image: str) -> str:
     return image if ":" in image.rpartition("/")[2] else f"{image}:latest"
 
 
-def _progress(message: dict[str, Any]) -> SimpleNamespace:
+def _progress(message: "JsonMessage") -> SimpleNamespace:
     """A message of the API in the form of the runtime's ``Progress``."""
     status, detail = message.get("status", ""), message.get("progressDetail")
     if detail is None:

@@ -6,7 +6,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ctl.client.docker.engine import Client, Response, path_of
 from ctl.client.docker.errors import DaemonError
@@ -15,6 +15,9 @@ from ctl.client.images.docker_config import preference
 from ctl.lib.console.terminal import CHUNK_BYTES, raw_terminal, window_size, write_all
 from ctl.lib.errors import CtlError, fail
 from ctl.lib.parsing import cli
+
+if TYPE_CHECKING:
+    from knarr.containers.docker_responses import Exit
 
 DETACH_KEYS = "ctrl-p,ctrl-q"
 PROXIED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
@@ -82,7 +85,8 @@ def attach(
                     start or client.inspect_container(path)["State"]["Running"]
                 ):  # else the stream waits for the next start
                     output = _copy_streams(client, path, stream, stdin, tty, keys)
-                return _explain_exit(client, int(wait.json()["StatusCode"]), output)
+                result: Exit = wait.json()
+                return _explain_exit(client, result["StatusCode"], output)
         except Detached:
             return None
 
@@ -143,7 +147,8 @@ def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool =
     keys = detach_keys(config.get("DetachKeys", "")) if tty and stdin else DETACH_KEYS
     terminal = {"Tty": tty, "ConsoleSize": console_size() if tty else None}
     streams = {"AttachStdin": stdin, "AttachStdout": not detach, "AttachStderr": not detach}
-    path = "/exec/" + client.post(f"{path_of(name)}/exec", {**config, **terminal, **streams, "DetachKeys": keys})["Id"]
+    created = client.create(f"{path_of(name)}/exec", {**config, **terminal, **streams, "DetachKeys": keys})
+    path = f"/exec/{created['Id']}"
     if detach:
         client.post(f"{path}/start", {**terminal, "Detach": True})
         return 0

@@ -69,7 +69,7 @@ def _list(engine: Client) -> list[Container]:
 
 def inspect(engine: Client, name: str) -> Container:
     """A container with its uptime and its sockets. Raises DaemonError."""
-    container = Container(engine.get(f"{path_of(name)}/json"))
+    container = Container(engine.inspect_container(path_of(name)))
     if not container.is_running:
         return container
     uptime_s = time.time() - datetime.fromisoformat(container.state["StartedAt"]).timestamp()

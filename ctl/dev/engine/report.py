@@ -31,7 +31,7 @@ _WORST_FIRST: tuple[State, ...] = ("failed", "starting", "ready", "completed")
 
 def state_of(container: Inspected) -> State:
     """The state of a container that has been started. Pure."""
-    state, health, restarts = container.state, _health(container), container.details["RestartCount"]
+    state, health, restarts = container.state, container.health, container.details["RestartCount"]
     # A container that publishes a port is a server, for which even the exit code 0 is a failure.
     if state["Status"] == "exited" and not state["ExitCode"] and not container.published:
         return "completed"
@@ -45,10 +45,6 @@ def state_of(container: Inspected) -> State:
     if any(_listens(container, port) for _, port in container.published):
         return "ready"
     return "failed" if container.uptime_s > STARTUP_S else "starting"
-
-
-def _health(container: Inspected) -> str:
-    return str((container.state.get("Health") or {}).get("Status", ""))
 
 
 def _listens(container: Inspected, port: int) -> bool:
@@ -130,7 +126,7 @@ class Reporter:
             return False
         if condition == COMPLETED:
             return all(item.state["Status"] == "exited" and not item.state["ExitCode"] for item in service.containers)
-        return condition != HEALTHY or all(c.is_running and _health(c) == "healthy" for c in service.containers)
+        return condition != HEALTHY or all(c.is_running and c.health == "healthy" for c in service.containers)
 
     def has_failed(self, name: str) -> bool:
         """Whether a service has failed, also for lack of another one."""
@@ -138,7 +134,7 @@ class Reporter:
 
     def lacks_health_check(self, name: str) -> bool:
         """Whether a service runs, but can never become healthy."""
-        return any(item.is_running and not _health(item) for item in self._services.get(name, _Service()).containers)
+        return any(item.is_running and not item.health for item in self._services.get(name, _Service()).containers)
 
     def status(self, name: str) -> ServiceStatus:
         """The state of a service at its last check."""

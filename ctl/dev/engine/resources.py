@@ -38,7 +38,7 @@ from ctl.projects.engine.up import Up
 from ctl.projects.watch.images import Image
 
 if TYPE_CHECKING:
-    from ctl.client.docker.responses import Volume
+    from knarr.containers.docker_responses import Volume
 
 MOUNT = "knarr.dev/mount"
 """A label of anonymous volumes: ``SERVICE:PATH``."""

@@ -231,7 +231,7 @@ class Engine(Containers):
 
     def _needs_pull(self, name: str) -> bool:
         is_forced = self.project.services[name].get("pull_policy") == "always"
-        return is_forced or not find(self._client, f"/images/{self.project.image_of(name)}/json")
+        return is_forced or not find(self._client.inspect_image, self.project.image_of(name))
 
     def _advance(self, name: str, overlay: Overlay) -> None:
         project = self.project.choose([name], with_dependencies=False)

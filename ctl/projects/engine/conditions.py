@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from ctl.lib.errors import fail
 
 if TYPE_CHECKING:
-    from ctl.client.docker.responses import ContainerState
+    from knarr.containers.docker_responses import ContainerState
 
 STARTED, COMPLETED = "service_started", "service_completed_successfully"
 RUNNING_OR_HEALTHY = "running_or_healthy"

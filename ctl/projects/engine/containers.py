@@ -24,7 +24,7 @@ from ctl.projects.compose.project import Project
 from ctl.projects.engine.engine_requests import exec_body, project_of
 
 if TYPE_CHECKING:
-    from ctl.client.docker.responses import ContainerSummary
+    from knarr.containers.docker_responses import ContainerSummary
 
 UP = ("running", "paused", "restarting")
 START_POLL_S = 0.05

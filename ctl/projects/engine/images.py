@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
 
 from ctl.client.docker.engine import Client
 from ctl.client.docker.errors import DaemonError
@@ -15,14 +16,15 @@ from ctl.projects.compose.project import Project
 
 if TYPE_CHECKING:
     from ctl.client.context import Context
-    from ctl.projects.compose.schema import Data
 
 
-def find(client: Client, path: str) -> Data | None:
-    """Return the resource at ``path``, or None if it does not exist."""
+T = TypeVar("T")
+
+
+def find(inspect: Callable[[str], T], name: str) -> T | None:
+    """Return what a method of the client reports about ``name``, or None if that does not exist."""
     try:
-        resource: Data = client.get(path)
-        return resource
+        return inspect(name)
     except DaemonError as err:
         if err.status != 404:
             raise
@@ -47,7 +49,7 @@ def ensure_images(
     for name, service in project.services.items():
         pull_policy, can_build = policy or service.get("pull_policy"), "build" in service and builds is not False
         reference = project.image_of(name)
-        is_missing = not find(client, f"/images/{reference}/json")
+        is_missing = not find(client.inspect_image, reference)
         if can_build and (builds or pull_policy == "build" or (is_missing and pull_policy != "always")):
             unbuilt.append(name)
         elif "image" in service and (

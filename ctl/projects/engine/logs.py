@@ -17,7 +17,7 @@ from ctl.projects.compose.progress import report_progress
 from ctl.projects.engine.containers import Container
 
 if TYPE_CHECKING:
-    from ctl.client.docker.responses import ContainerState
+    from knarr.containers.docker_responses import ContainerState
 
 RESTART_POLL_S = 0.1
 START_POLL_S = 0.5

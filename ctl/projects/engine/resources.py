@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
+from typing import TYPE_CHECKING
 
 from ctl.client.docker.engine import Client
 from ctl.lib.errors import fail
@@ -21,6 +22,9 @@ from ctl.projects.engine.containers import (
     stop_container,
 )
 from ctl.projects.engine.images import find
+
+if TYPE_CHECKING:
+    from knarr.containers.docker_responses import Resource
 
 SETTINGS_HASH = "knarr.dev/config-hash"
 """Not docker compose's label: it computes another value, and would offer to delete a volume that has not changed."""
@@ -53,7 +57,7 @@ def plan_changes(
         for key, resource in project.used(section).items():
             name, body = resource["name"], body_of(project, key)
             body["Labels"][SETTINGS_HASH] = sha256(json.dumps(body, sort_keys=True).encode()).hexdigest()
-            existing = find(client, f"/{kind}s/{name}")
+            existing = find(client.inspect_resource, f"/{kind}s/{name}")
             if not existing or existing["Name"] != name:  # a network also matches by ID prefix
                 if resource.get("external"):
                     fail(f"external {kind} {name} not found: create it with 'ctl container {kind} create {name}'")
@@ -78,12 +82,12 @@ def apply_change(
             remove_container(client, container)
         client.delete(f"/{kind}s/{name}")
     body = {**change.body, "Labels": {**change.body["Labels"], **extra_labels}}
-    if warning := client.post(f"/{kind}s/create", body).get("Warning"):
+    if warning := client.create(f"/{kind}s/create", body).get("Warning"):
         report_progress(f"Warning: {kind} {name}: {warning}")
     report_detail(f"{kind.title()} {name} {'Recreated' if change.exists else 'Created'}")
 
 
-def _needs_recreation(kind: str, desired: Data, existing: Data, may_delete: Callable[[str], bool]) -> bool:
+def _needs_recreation(kind: str, desired: Data, existing: "Resource", may_delete: Callable[[str], bool]) -> bool:
     name, marks = desired["Name"], existing.get("Labels") or {}
     if any(marks.get(label) != desired["Labels"][label] for label in (labels.PROJECT, f"{labels.LABEL}.{kind}")):
         # Other differences are only warnings, but this one would give isolated services access to the outside.
@@ -102,11 +106,11 @@ def _needs_recreation(kind: str, desired: Data, existing: Data, may_delete: Call
     return has_changed
 
 
-def _lacks_setting(desired: Data, existing: Data) -> bool:
+def _lacks_setting(desired: Data, existing: "Resource") -> bool:
     """Pure: whether a network or volume lacks a setting of the request that would create it."""
     subnets = [
-        {pool.get("Subnet") for pool in resource.get("IPAM", {}).get("Config") or ()} - {None}
-        for resource in (desired, existing)
+        {pool.get("Subnet") for pool in ipam.get("Config") or ()} - {None}
+        for ipam in (desired.get("IPAM", {}), existing.get("IPAM", {}))
     ]
     options = desired.get("Options") or desired.get("DriverOpts") or {}
     return (

@@ -172,7 +172,7 @@ class Containers:
     def _run_quietly(self, container: Container, command: Sequence[str]) -> int:
         # The container's own user may lack the permission to delete files of the image.
         body = {"Cmd": command, "User": "0", "AttachStdout": True, "AttachStderr": True}
-        path = "/exec/" + self._client.post(f"{container.path}/exec", body)["Id"]
+        path = "/exec/" + self._client.create(f"{container.path}/exec", body)["Id"]
         self._client.upgrade(f"{path}/start", {}).read()
         return int(self._client.inspect_exec(path)["ExitCode"] or 0)
 

@@ -35,7 +35,7 @@ from ctl.projects.engine.containers import (
 from ctl.projects.engine.resources import apply_change, plan_changes
 
 if TYPE_CHECKING:
-    from ctl.client.docker.responses import ImageDetails
+    from knarr.containers.docker_responses import ImageDetails
 
 POLL_S = 0.1
 CRASH_LOOP_RESTARTS = 10
@@ -247,7 +247,9 @@ class Up:
                     tar.addfile(member, io.BytesIO(content))
             has_files = bool(tar.getmembers())
         body = {**body, "Env": with_proxies(body.get("Env"))}
-        created = self._client.post("/containers/create", body, name=name, platform=self._project.platform_of(service))
+        created = self._client.create(
+            "/containers/create", body, name=name, platform=self._project.platform_of(service)
+        )
         for warning in created.get("Warnings") or ():
             report_progress(f"Warning: {warning}")
         try:

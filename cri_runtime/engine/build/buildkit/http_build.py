@@ -2,9 +2,8 @@
 
 import asyncio
 from base64 import b64encode
-from collections.abc import AsyncIterable, Mapping, Sequence
+from collections.abc import AsyncIterable, Sequence
 from contextlib import AsyncExitStack
-from typing import Any
 
 import grpc
 
@@ -15,6 +14,7 @@ from cri_runtime.engine.build.buildkit.frontend import Frontend
 from cri_runtime.engine.build.buildkit.progress import Feed, error_message
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
+from cri_runtime.engine.model.request_types import BuildOutput
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
@@ -27,7 +27,7 @@ async def build(
     remote: str,
     body: AsyncIterable[bytes],
     session_id: str,
-    outputs: Sequence[Mapping[str, Any]],
+    outputs: Sequence[BuildOutput],
     warnings: Sequence[str],
     send: Send,
 ) -> None:

@@ -20,6 +20,7 @@ from control.kubelet.api.stats import Sample
 from control.kubelet.api.targets import _leftover_log
 from control.kubelet.api.volumestats import VolumeStats
 from control.kubelet.storage.mounts import mount_tmpfs, unmount
+from knarr.linux import procfs
 from knarr.rpc.serving import running, shared_server
 from knarr.rpc.tls import TLS
 from protos.cri import runtime_pb2 as cri
@@ -133,7 +134,8 @@ def test_a_knarr_kubelet_is_recognized_by_its_version() -> None:
 
 
 def test_usage_is_summed_and_read_back() -> None:
-    machine = summary.HostUsage("n1", 5.0, 9 * 10**9, 4 * 10**9, (60, 100), (90, 100), None, (("eth0", 1, 2, 3, 4),))
+    device = procfs.Device("eth0: 1 0 2 0 0 0 0 0 3 0 4 0 0 0 0 0")
+    machine = summary.HostUsage("n1", 5.0, 9 * 10**9, 4 * 10**9, (60, 100), (90, 100), None, (device,))
     labels = {"io.kubernetes.pod.uid": "u", "io.kubernetes.pod.name": "p", "io.kubernetes.pod.namespace": "n"}
     stats = []
     for number, name in enumerate(("b", "a")):

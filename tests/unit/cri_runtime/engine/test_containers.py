@@ -6,8 +6,9 @@ import random
 import pytest
 
 from cri_runtime.engine.errors import BadRequest, Conflict
-from cri_runtime.engine.go_json import conform
+from cri_runtime.engine.go_json import conform, decode
 from cri_runtime.engine.model import legacy_format, names, record, restarts, settings, translate
+from cri_runtime.engine.model.docker_types import Config
 from cri_runtime.engine.model.mounts import requested_mounts
 from cri_runtime.engine.model.record import Container, Mount, Port, State
 
@@ -16,7 +17,7 @@ S = 10**9
 
 
 def config_of(**fields):
-    return conform(fields, settings.CONFIG)
+    return decode(fields, Config)
 
 
 def host_of(**fields):

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from cri_runtime.engine.errors import BadRequest, EngineError
-from cri_runtime.engine.go_json import conform
-from cri_runtime.engine.model import settings
+from cri_runtime.engine.go_json import conform, decode
+from cri_runtime.engine.model import request_types, settings
+from cri_runtime.engine.model.docker_types import Config, Endpoint
 from cri_runtime.engine.model.record import Container, Port
 from cri_runtime.engine.networks import definition, endpoints, files, ports
 from ctl.container.network import pools
@@ -22,12 +23,12 @@ ID = "0123456789ab" * 5 + "cdef"
 
 def define(*config: dict[str, Any], **request: Any) -> definition.Network:
     body = {"Name": "app", "IPAM": {"Config": [*config]}, **request}
-    return definition.from_request(conform(body, definition.REQUEST), ID, 0)
+    return definition.from_request(decode(body, request_types.NetworkCreate), ID, 0)
 
 
 def container(networks: dict[str, Any] | None = None, config: dict[str, Any] | None = None, **host: Any) -> Container:
     full = settings.with_defaults(conform(host, settings.HOST_CONFIG))
-    return Container(ID, "web", 0, "", conform(config, settings.CONFIG), full, networks or {}, [], Path())
+    return Container(ID, "web", 0, "", decode(config, Config), full, networks or {}, [], Path())
 
 
 @pytest.mark.parametrize(
@@ -114,7 +115,7 @@ def test_the_network_of_the_mode_comes_first(mode: str, given: dict[str, Any], n
 )
 def test_an_endpoint_that_cannot_work_is_refused(endpoint: dict[str, Any], text: str) -> None:
     with pytest.raises(BadRequest, match=text):
-        endpoints.check(conform(endpoint, endpoints.ENDPOINT), define({"Subnet": "10.9.0.0/24"}))
+        endpoints.check(decode(endpoint, Endpoint), define({"Subnet": "10.9.0.0/24"}))
 
 
 @pytest.mark.parametrize(

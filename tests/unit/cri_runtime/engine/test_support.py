@@ -5,6 +5,7 @@ import dataclasses
 import functools
 import inspect
 from pathlib import Path
+from typing import is_typeddict
 
 import pytest
 
@@ -12,24 +13,21 @@ from cri_runtime import build, engine
 from cri_runtime.build import instructions, parser, state
 from cri_runtime.build.errors import DockerfileError
 from cri_runtime.build.mounts import RunMount, parse_mount
-from cri_runtime.engine.api import app, containers, images, networks, parameters, streams, volumes
+from cri_runtime.engine.api import app, parameters
 from cri_runtime.engine.build.buildkit import support as buildkit
 from cri_runtime.engine.build.buildkit.progress import Feed
 from cri_runtime.engine.containers.attempts import tmpfs_flags
 from cri_runtime.engine.errors import BadRequest, Unsupported
-from cri_runtime.engine.go_json import Map, NoAction, Pointer, conform, unknown_fields
-from cri_runtime.engine.model import settings, support, translate
+from cri_runtime.engine.go_json import Map, NoAction, Pointer, conform, decode, schema_of, unknown_fields
+from cri_runtime.engine.model import request_types, settings, support, translate
+from cri_runtime.engine.model.docker_types import Config, ExecConfig
 from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.networks import definition
-from cri_runtime.engine.streams import execs
 from knarr.linux.constants import MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from protos.buildkit import buildkit_pb2 as bk
 
 ENGINE = Path(engine.__file__).parent
-BODIES = (
-    *(containers.CREATE_REQUEST, containers.UPDATE_REQUEST, definition.REQUEST, networks.CONNECT, networks.DISCONNECT),
-    *(volumes.CREATE_REQUEST, execs.CONFIG, streams.EXEC_START, images.AUTH),
-)
+BODIES = [schema_of(kind) for kind in (ExecConfig, *vars(request_types).values()) if is_typeddict(kind)]
 
 
 @functools.cache
@@ -118,7 +116,7 @@ def test_every_field_of_every_body_is_read_by_the_engine():
 def warnings_for(config=None, **fields):
     host = settings.with_defaults(conform(fields, settings.HOST_CONFIG))
     settings.check_host(host)
-    return support.check(conform(config, settings.CONFIG), host)
+    return support.check(decode(config, Config), host)
 
 
 def test_every_field_without_an_effect_is_named():
@@ -161,7 +159,7 @@ def test_what_cannot_be_enforced_or_provided_is_refused(fields):
 @pytest.mark.parametrize(("value", "is_set"), [("", True), ("=True", True), (":t", True), ("=FALSE", False)])
 def test_no_new_privileges_takes_the_booleans_of_go(tmp_path, value, is_set):
     host = settings.with_defaults(conform({"SecurityOpt": [f"no-new-privileges{value}"]}, settings.HOST_CONFIG))
-    config = conform({"Cmd": ["true"]}, settings.CONFIG)
+    config = decode({"Cmd": ["true"]}, Config)
     container = Container("id", "name", 0, "image", config, host, {}, [], tmp_path)
     translated = translate.container_config(container, 0, translate.SandboxConnections(), [], [])
     assert translated.linux.security_context.no_new_privs == is_set
@@ -175,7 +173,7 @@ def test_the_last_of_contradicting_tmpfs_options_counts():
 def test_nested_fields_are_named_with_their_path():
     endpoint = {"IPAddress": "10.0.0.2", "IPAMConfig": {"Pool": "a"}}
     body = {"NetworkingConfig": {"EndpointsConfig": {"a": endpoint}}, "Healthcheck": {"Port": 1}, "ArgsEscaped": True}
-    assert [*unknown_fields(body, containers.CREATE_REQUEST)] == [
+    assert [*unknown_fields(body, schema_of(request_types.ContainerCreate))] == [
         "NetworkingConfig.EndpointsConfig.IPAMConfig.Pool",
         "Healthcheck.Port",
     ]
@@ -185,7 +183,7 @@ def test_the_settings_of_a_network_are_named_or_refused():
     mode = "com.docker.network.bridge.gateway_mode_ipv4"
     ipam = {"Options": {"b": "1"}, "Config": [{"Subnet": "fd00::/64"}]}
     options = {"a": "1", definition.MTU: "1400", mode: "nat"}
-    request = conform({"Name": "n", "Options": options, "IPAM": ipam, "Scope": "global"}, definition.REQUEST)
+    request = decode({"Name": "n", "Options": options, "IPAM": ipam, "Scope": "global"}, request_types.NetworkCreate)
     assert [*definition.unsupported_settings(request)] == [
         *("The option a", "The IPAM option b", "The subnet fd00::/64 without EnableIPv6", "The scope global")
     ]

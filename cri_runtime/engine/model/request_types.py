@@ -1,0 +1,125 @@
+"""The bodies of the Docker API's requests, as types. The rules of ``docker_types.py`` apply. Pure."""
+
+from typing import NotRequired, TypedDict
+
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    Dropped,
+    Endpoint,
+    HostConfig,
+    Resources,
+    RestartPolicy,
+    StringMap,
+)
+
+
+class NetworkingConfig(TypedDict):
+    """The endpoints of a new container, by the name of their network."""
+
+    EndpointsConfig: dict[str, Endpoint] | None
+
+
+class ContainerCreate(Config):
+    """``POST /containers/create``."""
+
+    HostConfig: HostConfig
+    NetworkingConfig: NetworkingConfig
+
+
+class ContainerUpdate(Resources):
+    """``POST /containers/ID/update``."""
+
+    RestartPolicy: RestartPolicy
+
+
+class ExecStart(TypedDict):
+    """``POST /exec/ID/start``."""
+
+    Detach: bool
+    Tty: bool
+    ConsoleSize: list[int] | None
+
+
+class IPAMConfig(TypedDict):
+    """A subnet of a new network."""
+
+    Subnet: str
+    IPRange: str
+    Gateway: str
+    AuxiliaryAddresses: StringMap
+
+
+class IPAM(TypedDict):
+    """The address management of a new network."""
+
+    Driver: str
+    Config: list[IPAMConfig] | None
+    Options: StringMap
+
+
+class ConfigReference(TypedDict):
+    """``--config-from``."""
+
+    Network: str
+
+
+class NetworkCreate(TypedDict):
+    """``POST /networks/create``."""
+
+    Name: str
+    Driver: str
+    Scope: str
+    Internal: bool
+    Attachable: bool
+    Ingress: bool
+    ConfigOnly: bool
+    ConfigFrom: ConfigReference
+    IPAM: IPAM
+    EnableIPv4: bool | None
+    EnableIPv6: bool
+    Options: StringMap
+    Labels: StringMap
+    CheckDuplicate: NotRequired[Dropped]  # names are always unique
+
+
+class NetworkConnect(TypedDict):
+    """``POST /networks/ID/connect``."""
+
+    Container: str
+    EndpointConfig: Endpoint
+
+
+class NetworkDisconnect(TypedDict):
+    """``POST /networks/ID/disconnect``."""
+
+    Container: str
+    Force: NotRequired[Dropped]  # no endpoint outlives its container
+
+
+class VolumeCreate(TypedDict):
+    """``POST /volumes/create``."""
+
+    Name: str
+    Driver: str
+    DriverOpts: StringMap
+    Labels: StringMap
+    ClusterVolumeSpec: object
+
+
+class AuthConfig(TypedDict):
+    """``POST /auth``."""
+
+    username: str
+    password: str
+    auth: str
+    serveraddress: str
+    identitytoken: str
+    registrytoken: str
+    email: NotRequired[Dropped]
+
+
+class BuildOutput(TypedDict):
+    """An item of the parameter ``outputs`` of ``POST /build``."""
+
+    Type: str
+    Attrs: StringMap

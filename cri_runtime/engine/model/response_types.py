@@ -1,0 +1,85 @@
+"""The responses that the engine reads again, to filter them or to derive others. Pure.
+
+Those that it shares with ctl are in ``knarr/containers/docker_responses.py``.
+"""
+
+from typing import TypedDict
+
+from cri_runtime.engine.model.docker_types import PortBinding, StringMap, Strings
+from knarr.containers.docker_responses import Port
+
+JsonObject = dict[str, object]
+"""A response that is only sent. mypy rejects code that relies on the type of one of its values."""
+
+
+class Addresses(TypedDict):
+    """The addresses of a container in one network."""
+
+    EndpointID: str
+    Gateway: str
+    GlobalIPv6Address: str
+    IPAddress: str
+    IPv6Gateway: str
+    MacAddress: str
+    GlobalIPv6PrefixLen: int
+    IPPrefixLen: int
+
+
+class EndpointSettings(Addresses):
+    """An endpoint of an inspected container."""
+
+    IPAMConfig: JsonObject | None
+    Links: Strings
+    Aliases: Strings
+    DriverOpts: StringMap
+    GwPriority: int
+    NetworkID: str
+    DNSNames: Strings
+
+
+class NetworkSummary(TypedDict):
+    """The endpoints of a container, by the name of their network."""
+
+    Networks: dict[str, EndpointSettings]
+
+
+class NetworkSettings(Addresses, NetworkSummary):
+    """The networks of an inspected container. Its own addresses are those in the default bridge network."""
+
+    Bridge: str
+    SandboxID: str
+    SandboxKey: str
+    Ports: dict[str, list[PortBinding] | None]
+    HairpinMode: bool
+    LinkLocalIPv6Address: str
+    LinkLocalIPv6PrefixLen: int
+    SecondaryIPAddresses: None
+    SecondaryIPv6Addresses: None
+
+
+class ListEntry(TypedDict):
+    """An item of ``GET /containers/json``, without its sizes."""
+
+    Id: str
+    Names: list[str]
+    Image: str
+    ImageID: str
+    Command: str
+    Created: int
+    Ports: list[Port]
+    Labels: dict[str, str]
+    State: str
+    Status: str
+    HostConfig: dict[str, str]
+    NetworkSettings: NetworkSummary
+    Mounts: list[JsonObject]
+
+
+class PathStat(TypedDict):
+    """A file in a container. ``mode`` has the bits of Go's FileMode."""
+
+    name: str
+    size: int
+    mode: int
+    mtime: str
+    linkTarget: str
