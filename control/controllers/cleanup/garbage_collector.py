@@ -6,7 +6,9 @@ dependents: with ``foregroundDeletion`` they are deleted first, with ``orphan`` 
 
 import logging
 from collections.abc import Callable, Iterable, MutableSequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from control.api import meta
@@ -252,16 +254,19 @@ class GarbageCollector(Controller):
         await self._remove_finalizer(kind, owner, ORPHAN)
 
     async def _delete(self, kind: Kind, obj: ApiObject, propagation: str) -> None:
-        try:
-            await self.client.delete(
-                kind.message,
-                obj.metadata.name,
-                namespace=obj.metadata.namespace,
-                propagation=propagation,
-                uid=obj.metadata.uid,
-            )
-        except (errors.NotFound, errors.Conflict):
-            log.debug("dependent already gone", extra={"object": meta.describe(obj)})
+        """Delete a dependent, unless its owners have changed. Raises Conflict if it changes meanwhile."""
+        name, namespace, uid = obj.metadata.name, obj.metadata.namespace, obj.metadata.uid
+        delete = partial(self.client.delete, kind.message, name, namespace=namespace, propagation=propagation, uid=uid)
+        # Each kind has its own watch, so the caches can show that an owner is gone before they show that it has
+        # orphaned its dependents.
+        with suppress(errors.NotFound):
+            try:
+                await delete(resource_version=obj.metadata.resourceVersion)
+            except errors.Conflict:
+                current = (await self.client.get(kind.message, name, namespace=namespace)).metadata
+                if current.ownerReferences != obj.metadata.ownerReferences:
+                    raise
+                await delete(resource_version=current.resourceVersion)
 
     async def _drop_references(self, kind: Kind, obj: ApiObject, uids: tuple[str, ...]) -> None:
         await self._rewrite(

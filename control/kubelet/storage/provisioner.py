@@ -124,6 +124,11 @@ class Provisioner:
         volume = self.volumes.get(name)
         if volume is None or not self._is_reclaimable(volume):
             return
+        # A user may just have changed the reclaim policy to save the data. A node is not allowed to get a volume that
+        # its pods do not use, so a dry run confirms the cached version. After a Conflict, the key is queued again.
+        with suppress(errors.NotFound):
+            version = volume.metadata.resourceVersion
+            await self.client.delete(core.PersistentVolume, name, resource_version=version, dry_run=True)
         # The object is deleted last, because after a crash it is the only record that the directory must go.
         await self._remove_storage(self.root / name)
         try:
