@@ -130,6 +130,15 @@ def test_the_output_of_a_pod_that_exited_before_the_attach_is_shown(cluster: Any
         assert (run.communicate()[0], run.returncode) == ('all\npod "quick" deleted\n', 3)
 
 
+def test_a_selector_shows_ten_lines_unless_tail_is_set(cluster: Any) -> None:
+    flags = ["--image=python:host", "--image-pull-policy=Never", "--restart=Never", "--command"]
+    cluster.ctl("run", "count", *flags, "--", "python3", "-c", "for number in range(12): print(number)")
+    cluster.ctl("wait", "pod/count", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s")
+    for tail, lines in (([], 10), (["--tail=-1"], 12), (["--tail=11"], 11), (["--tail=0"], 0)):
+        assert len(cluster.ctl("logs", "-l", "run=count", *tail).split()) == lines
+    cluster.ctl("delete", "pod", "count")
+
+
 def test_logs_show_what_was_written_and_follow(cluster: Any) -> None:
     script = "import time; print('one', flush=True); time.sleep(1); print('two', flush=True)"
     image = ["--image=python:host", "--image-pull-policy=Never"]
