@@ -142,7 +142,8 @@ def _load_project(choice: Choice, selection: Selection, directory: Path, sources
 def _env_file_remedies(sources: set[Path]) -> list[str]:
     remedies = []
     for path in sorted(path for path in sources if "env" in path.name and not path.exists()):
-        templates = (path.with_name(name.replace(".env", path.name)) for name in ENV_TEMPLATES)
+        names = (name for name in ENV_TEMPLATES if ".env" in name or path.name == ".env")  # env.example is for .env
+        templates = (path.with_name(name.replace(".env", path.name)) for name in names)
         if template := next(filter(Path.is_file, templates), None):
             command = shlex.join(["cp", relpath(template), relpath(path)])
             remedies.append(f"{relpath(path)} is missing. To create it from the project's example, run: {command}")

@@ -124,6 +124,8 @@ class Reporter:
         service = self._services.get(name)
         if service is None or service.summary is None:
             return False
+        if condition in (COMPLETED, HEALTHY) and not service.containers:
+            return service.state == "completed"  # it has no replicas; else its container was removed
         if condition == COMPLETED:
             return all(item.state["Status"] == "exited" and not item.state["ExitCode"] for item in service.containers)
         return condition != HEALTHY or all(c.is_running and c.health == "healthy" for c in service.containers)

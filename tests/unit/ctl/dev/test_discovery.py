@@ -58,6 +58,10 @@ def test_a_clear_candidate_is_chosen(files, expected):
         ({"charts/a/Chart.yaml": "", "charts/b/Chart.yaml": ""}, "ctl dev -f charts/b"),
         ({"Dockerfile": "", "a.yaml": pod("a", "x", "y")}, "ctl dev --image y=Dockerfile"),
         ({"compose.yml": "services: {a: {image: a, env_file: .env}}", ".env.sample": ""}, "cp .env.sample .env"),
+        (
+            {"compose.yml": "services: {a: {image: a, env_file: db.env}}", "env.example": "", "db.env.dist": ""},
+            "cp db.env.dist db.env",
+        ),
     ],
 )
 def test_otherwise_the_error_has_commands(files, command):

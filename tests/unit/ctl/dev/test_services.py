@@ -1,9 +1,11 @@
 """Where a Compose project runs, which builds a service waits for, and when a container is ready."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from control.insight.docker_subject import Container
-from ctl.dev.engine.report import state_of
+from ctl.dev.engine.report import Reporter, state_of
 from ctl.dev.placement import Presence, choose_placement
 from ctl.lib.errors import CtlError
 from ctl.projects.compose.loader import Options, load
@@ -98,3 +100,11 @@ def container(status="running", code=0, health="", restarts=0, ports=(), sockets
 )
 def test_a_container_is_ready_only_with_evidence(settings, state):
     assert state_of(container(**settings)) == state
+
+
+@pytest.mark.parametrize("condition", ["service_healthy", "service_completed_successfully"])
+@pytest.mark.parametrize(("replicas", "is_met"), [(0, True), (1, False)])
+def test_a_removed_container_meets_no_condition(tmp_path, condition, replicas, is_met):
+    reporter = Reporter(SimpleNamespace(layout=SimpleNamespace(state_dir=tmp_path)), None)
+    reporter.check("db", [], replicas, is_outdated=False, absent=())
+    assert reporter.meets("db", condition) is is_met
