@@ -364,19 +364,17 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
     renewed = [component.name for component in old]
 
     async def nodes_are_ready(started: Sequence[str]) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            if settings.has_node:
-                for node in nodes(settings):
+        async with client_of(cluster) as client:
+            async with asyncio.TaskGroup() as tasks:
+                for node in all_nodes if settings.has_node else ():
                     since_s = started_at if node.kubelet in (*started, *renewed) else 0
-                    tasks.create_task(wait_for_node(cluster, node, since_s))
-
-        if not settings.joined and settings.has_node:
-            async with client_of(cluster) as client:
+                    tasks.create_task(_wait_for_node(client, cluster, node, since_s))
+            if not settings.joined and settings.has_node:
                 await mark_nodes(client, [node.name for node in all_nodes], settings.node_specs.split())
-        if not settings.joined:
-            await members.announce(cluster)
-        if settings.is_founding_host:
-            await _publish_registry(cluster, report)
+            if not settings.joined:
+                await members.announce(cluster)
+            if settings.is_founding_host:
+                await _publish_registry(client, cluster, report)
         if settings.kubernetes_dir:
             from ctl.local.upstream import bootstrap
 
@@ -417,34 +415,32 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
         await start_remaining(())
 
 
-async def _publish_registry(cluster: LocalCluster, report: Reporter) -> None:
+async def _publish_registry(client: "Client", cluster: LocalCluster, report: Reporter) -> None:
     from control.client import errors
 
     try:
-        async with client_of(cluster) as client:
-            await registry_hosting.publish(client, cluster.settings)
+        await registry_hosting.publish(client, cluster.settings)
     except errors.ApiError as err:  # an admission webhook may deny it, or not be running yet
         report(f"warning: cannot publish the ConfigMap {registry_hosting.NAME}: {err}")
 
 
-async def wait_for_node(cluster: LocalCluster, node: Node, since_s: int) -> None:
+async def _wait_for_node(client: "Client", cluster: LocalCluster, node: Node, since_s: int) -> None:
     """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
 
     Raises LocalClusterError after the deadline.
     """
     from control.client import errors
 
-    async with client_of(cluster) as client:
-        try:
-            agent = kubelet(cluster, node)
-            ready = _until_ready(client, node.name, since_s)
-            with waiting_for(f"node {node.name} to become Ready", cluster.layout.log(node.kubelet)):
-                await wait_adjusted_for_load(ready, lambda: find(agent, cluster.layout), HEALTH_DEADLINE_S)
-        except (TimeoutError, errors.ApiError) as err:
-            reason = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
-            log = cluster.layout.log(node.kubelet)
-            tail = "".join(f"\n  | {line}" for line in log_tail(log))
-            raise LocalClusterError(f"node {node.name} is not Ready{reason}; the last lines of {log}:{tail}") from err
+    try:
+        agent = kubelet(cluster, node)
+        ready = _until_ready(client, node.name, since_s)
+        with waiting_for(f"node {node.name} to become Ready", cluster.layout.log(node.kubelet)):
+            await wait_adjusted_for_load(ready, lambda: find(agent, cluster.layout), HEALTH_DEADLINE_S)
+    except (TimeoutError, errors.ApiError) as err:
+        reason = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
+        log = cluster.layout.log(node.kubelet)
+        tail = "".join(f"\n  | {line}" for line in log_tail(log))
+        raise LocalClusterError(f"node {node.name} is not Ready{reason}; the last lines of {log}:{tail}") from err
 
 
 async def _until_ready(client: "Client", node: str, since_s: int) -> None:

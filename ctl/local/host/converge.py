@@ -130,7 +130,7 @@ async def converge(
     try:
         async with asyncio.TaskGroup() as tasks:
             for component in supervisor_client.in_load_order(desired):
-                if component in absent:
+                if component in absent and not supervisor_client.loads_itself(component, absent):
                     async with fork_server:  # if it were still importing, it would outlive a failed start
                         await shielded(supervisor_client.load(component, layout))
                 tasks.create_task(_bring_up(component, start if component in absent else None, layout, ready, report))

@@ -45,7 +45,8 @@ MODULES = {
     "proxy": ("proxy.serve",),
 }
 """The module that each component imports, by a word of its command line."""
-COMMON_MODULES = ("uvloop", "knarr.rpc.http2", "grpc_health.v1.health")
+COMMON_MODULES = ("uvloop", "knarr.rpc.http2", "knarr.rpc.serving", "grpc_health.v1.health", "aiohttp.web")
+LOAD_ORDER = {"store": 0, "cri_runtime": 1, "apiserver": 2}
 RETRY_S = 0.002
 """Pause between attempts to connect to a starting supervisor, which needs some 30 ms."""
 
@@ -152,17 +153,25 @@ def modules_of(component: Component) -> Sequence[str]:
 
 
 def in_load_order(components: Sequence[Component]) -> list[Component]:
-    """The store and the API server first, since most others wait for them. Pure."""
-    return sorted(components, key=lambda component: component.name not in ("store", "apiserver"))
+    """First those that the others wait for. Pure."""
+    return sorted(components, key=lambda component: LOAD_ORDER.get(component.name, len(LOAD_ORDER)))
+
+
+def loads_itself(component: Component, starting: Sequence[Component]) -> bool:
+    """Whether a component imports its modules after the fork, on another core than the fork server's. Pure.
+
+    That would delay one that has to wait for others first, and duplicate the modules of one that runs several times.
+    """
+    return not component.needs and [*map(modules_of, starting)].count(modules_of(component)) == 1
 
 
 def fork_server(desired: Sequence[Component], loads_all: bool = True) -> list[str]:
     """The command line of a fork server for these components (see ``knarr.processes.forks``). Pure.
 
-    Without ``loads_all``, it imports the modules of only the first component, and :func:`load` adds the others.
+    Without ``loads_all``, it imports only the common modules, and :func:`load` adds the others.
     """
     modules = dict.fromkeys(COMMON_MODULES)
-    for component in desired if loads_all else in_load_order(desired)[:1]:
+    for component in desired if loads_all else ():
         modules |= dict.fromkeys(modules_of(component))
     padding = max(len(os.fsencode("\0".join(component.argv))) for component in desired)
     return [sys.executable, "-P", "-m", "knarr.processes.forks", *modules, "." * padding]

@@ -136,11 +136,10 @@ async def _restart_with_peers(cluster: LocalCluster, report: Callable[[str], Non
 async def announce(cluster: LocalCluster) -> None:
     """Publish all API servers to the cluster's hosts, and label this host's node as a control plane. Raises ApiError,
     LocalClusterError."""
-    await publish(cluster)
-    if not cluster.settings.has_node:
-        return
     async with _api(cluster) as client:
-        await client.patch(core.Node, cluster.settings.node_name, {"metadata": {"labels": {CONTROL_PLANE: ""}}})
+        await _publish(client, cluster)
+        if cluster.settings.has_node:
+            await client.patch(core.Node, cluster.settings.node_name, {"metadata": {"labels": {CONTROL_PLANE: ""}}})
 
 
 async def publish(cluster: LocalCluster, without: str = "") -> bool:
@@ -149,6 +148,11 @@ async def publish(cluster: LocalCluster, without: str = "") -> bool:
 
     Returns False if there is no list, because the cluster has never had several hosts.
     """
+    async with _api(cluster) as client:
+        return await _publish(client, cluster, without)
+
+
+async def _publish(client: Client, cluster: LocalCluster, without: str = "") -> bool:
     settings = cluster.settings
     addresses = [settings.at(settings.node_ip, "apiserver")]
     if settings.members:
@@ -157,12 +161,11 @@ async def publish(cluster: LocalCluster, without: str = "") -> bool:
                 addresses = api_servers(member for member in await members.list() if member.name != without)
             except errors.EtcdError as err:
                 raise LocalClusterError(str(err)) from err
-    async with _api(cluster) as client:
-        data = write_shared(settings, ",".join(addresses))
-        try:
-            await client.patch(core.ConfigMap, SETTINGS, {"data": data}, SETTINGS_NAMESPACE)
-        except NotFound:
-            return False
+    data = write_shared(settings, ",".join(addresses))
+    try:
+        await client.patch(core.ConfigMap, SETTINGS, {"data": data}, SETTINGS_NAMESPACE)
+    except NotFound:
+        return False
     return True
 
 

@@ -10,7 +10,7 @@ import pytest
 from support.waiting import until
 
 from ctl.local.host.processes import command_line
-from ctl.local.host.supervisor_client import MODULES, fork_server, part_of
+from ctl.local.host.supervisor_client import MODULES, fork_server, loads_itself, part_of
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, Probe, components
 from ctl.local.state.layout import Layout
@@ -118,3 +118,9 @@ def test_each_component_has_its_modules_in_the_fork_server(tmp_path: Path) -> No
     argv = fork_server(all_components)
     assert {module for modules in MODULES.values() for module in modules} <= set(argv)
     assert len(argv[-1]) >= max(len("\0".join(component.argv).encode()) for component in all_components)
+
+
+@pytest.mark.parametrize(("nodes", "expected"), [(1, "cri_runtime registry store"), (2, "registry store")])
+def test_modules_are_loaded_before_the_fork_if_they_are_shared_or_there_is_time(tmp_path, nodes, expected):
+    starting = components(LocalCluster(Layout(tmp_path), Settings("node", "127.0.0.1", nodes=nodes)))
+    assert sorted(item.name for item in starting if loads_itself(item, starting)) == expected.split()
