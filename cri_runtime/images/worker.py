@@ -20,10 +20,13 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.layer import LayerReader
+from cri_runtime.images.layers.layer import AHEAD, LayerReader
 from cri_runtime.images.layers.unpack import Limits, unpack
 from cri_runtime.linux.process import prctl
 from knarr.linux.constants import PR_SET_PDEATHSIG
+
+THREAD_BYTES_MIN = 32 << 20
+"""A blob of this size is decompressed in a thread. It usually finishes last, when the other cores are idle."""
 
 
 def main() -> None:
@@ -47,7 +50,9 @@ def _run_job(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict
         return [Path(path) for path in job["lowers"]]
 
     try:
-        with Path(job["blob"]).open("rb") as blob, LayerReader(blob, ahead=0) as reader:
+        path = Path(job["blob"])
+        ahead = AHEAD if path.stat().st_size >= THREAD_BYTES_MIN else 0
+        with path.open("rb") as blob, LayerReader(blob, ahead) as reader:
             usage = unpack(reader, Path(job["target"]), below, Limits(**job["limits"]))
             return {**asdict(usage), "diff_id": reader.diff_id()}
     except UnsafeLayer as err:

@@ -24,14 +24,14 @@ CHUNK_BYTES = 1 << 18
 _GZIP_MAGIC = b"\x1f\x8b"
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _ZSTD_WINDOW_MAX = 1 << 27  # the default limit of the zstd program
-_AHEAD = 4
+AHEAD = 4
 """How many chunks are decompressed ahead of the reader."""
 _GZIP_LEVEL = 4  # measured on interpreter files: 2% larger than level 6 in less than half its time
 _SPECIAL = {stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
 
 
 def _thread() -> "ThreadPoolExecutor":
-    from concurrent.futures import ThreadPoolExecutor  # slow to import, and worker processes do not need it
+    from concurrent.futures import ThreadPoolExecutor  # slow to import, and most worker processes do not need it
 
     return ThreadPoolExecutor(1, thread_name_prefix="layer")
 
@@ -42,7 +42,7 @@ class LayerReader(io.RawIOBase):
     The caller closes it. Reads raise UnsafeLayer for a broken or truncated compressed stream.
     """
 
-    def __init__(self, blob: BinaryIO, ahead: int = _AHEAD) -> None:
+    def __init__(self, blob: BinaryIO, ahead: int = AHEAD) -> None:
         """``ahead``: how many chunks the thread may be ahead. 0: no thread, each read decompresses what it needs."""
         self._blob = blob
         self._chunks = _decompress(blob)

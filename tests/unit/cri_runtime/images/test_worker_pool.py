@@ -17,6 +17,7 @@ from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import chain_ids
 from cri_runtime.images.storage.snapshots import Snapshots
 from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.worker import THREAD_BYTES_MIN
 
 pytestmark = pytest.mark.root
 
@@ -115,6 +116,14 @@ async def test_the_recorded_size_omits_links_and_replaced_files(
     held.go.set()
     await held.run()
     assert [snapshot.file_bytes for snapshot in store.snapshots.all()] == [len(LARGE) + size]
+
+
+async def test_a_layer_that_is_read_ahead_arrives_whole(store: ImageStore, tar: Make, e: Make) -> None:
+    content = os.urandom(THREAD_BYTES_MIN)
+    held = PausedUnpack(store, tar(e("big", content), e("a/b", b"x")))
+    held.go.set()
+    await held.run()
+    assert Digest.of((store.snapshots.path(held.chain[-1]) / "big").read_bytes()) == Digest.of(content)
 
 
 async def test_a_killed_process_is_replaced(store: ImageStore, tar: Make, e: Make) -> None:
