@@ -8,6 +8,7 @@ runtime before that other action finished, because the observation is stale.
 import asyncio
 import logging
 import os
+import random
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -321,7 +322,8 @@ class PodWorker:
         return min([*wakes, *(at for at in shows if at > now)], default=None)
 
     async def _refresh_volumes(self) -> None:
-        wait_s = REFRESH_S
+        # The threads of pods that started together would otherwise compete for the GIL at each refresh.
+        wait_s = REFRESH_S * random.uniform(0.9, 1)
         while True:
             try:
                 async with asyncio.timeout(wait_s):

@@ -12,7 +12,6 @@ from pathlib import Path
 from control.kubelet.config.settings import LogPolicy
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.logs.rotation_plan import Rotation, plan_rotation
-from knarr.concurrency.clock import until_tick
 from knarr.concurrency.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 
@@ -44,7 +43,8 @@ class Rotator:
     async def run(self) -> None:
         """Rotate until canceled."""
         while True:
-            await asyncio.sleep(until_tick(self._policy.every_s))
+            # Not at the evictor's tick: two threads that make system calls at once wake each other for the GIL.
+            await asyncio.sleep(self._policy.every_s)
             await self.check_once()
 
     async def check_once(self) -> None:
