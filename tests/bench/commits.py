@@ -12,7 +12,7 @@ from pathlib import Path
 
 from bench.cluster import CTL
 from bench.processes import folder
-from bench.report import Row, Section, median
+from bench.report import Row, Section, median, number
 from support.releases import PACKAGES, PROJECT, unpack
 
 WORSE = 0.9
@@ -51,8 +51,8 @@ def _create_environment(tree: Path) -> None:
 def compare(trees: tuple[Path, Path], commit: str, name: str, rounds: int, seconds: float) -> Section:
     """Measure a section in both trees, one round at a time."""
     runs = list[Section](), list[Section]()
-    for number in range(rounds):
-        for side in (0, 1) if number % 2 == 0 else (1, 0):
+    for turn in range(rounds):
+        for side in (0, 1) if turn % 2 == 0 else (1, 0):
             section = _run_round(trees[side], name, seconds)
             if section.skipped:
                 return replace(section, skipped=f"{('the working tree', commit)[side]}: {section.skipped}")
@@ -79,11 +79,19 @@ def side_by_side(ours: Sequence[Section], theirs: Sequence[Section], commit: str
     """One row for each measure, with knarr's figures of the commit as the peer's. Pure."""
     rows = []
     for key, first in _by_measure(ours[0]).items():
-        sides = ([_by_measure(run).get(key) for run in runs] for runs in (ours, theirs))
-        new, old = ([median(row.ours) for row in side if row] for side in sides)
-        row = replace(first, ours=new, peer=old, peer_name=commit)
-        rows.append(replace(row, note="more than a tenth worse" if row.ratios and median(row.ratios) < WORSE else ""))
+        new, old = ([row for run in runs if (row := _by_measure(run).get(key))] for runs in (ours, theirs))
+        figures = [[median(row.ours) for row in side] for side in (new, old)]
+        row = replace(first, ours=figures[0], peer=figures[1], peer_name=commit)
+        rows.append(replace(row, note=_describe_loss(new, old) if row.ratios and median(row.ratios) < WORSE else ""))
     return rows
+
+
+def _describe_loss(new: Sequence[Row], old: Sequence[Row]) -> str:
+    """The speed of a shared host drifts between rounds. The usual peer ran in each of them, and shows by how much."""
+    ratios = [[ratio for row in side for ratio in row.ratios] for side in (new, old)]
+    if all(ratios) and (relative := median(ratios[0]) / median(ratios[1])) >= WORSE:
+        return f"{new[0].peer_name} was also worse in these rounds; relative to it, {number(relative)}"
+    return "more than a tenth worse"
 
 
 def _by_measure(section: Section) -> dict[tuple[str, str], Row]:

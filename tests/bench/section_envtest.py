@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import random
 import shutil
 import ssl
 import subprocess
@@ -13,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from bench import kube
+from bench import kube, workloads
 from bench.cluster import CTL
 from bench.processes import folder, need
 from bench.report import Row, Section, Skip
@@ -67,8 +68,8 @@ def run(rounds: int, seconds: float) -> Section:
         f"A client starts both programs with envtest's flags, and installs {len(crds)} CRDs "
         f"({len(json.dumps(crds)) / 1e3:,.0f} kB). In each of {SPECS} tests it creates, updates and deletes a custom "
         "object that has defaults and a CEL rule, creates, gets and deletes a Deployment, and reads the events of a "
-        "watch. The phase 'CRDs' ends with the first custom object, which Kubernetes delays. One more round comes "
-        "first, to fill the page cache."
+        "watch. The objects differ between tests. The phase 'CRDs' ends with the first custom object, which Kubernetes "
+        "delays. One more round comes first, to fill the page cache."
     )
     with folder() as path:
         variables = os.environ | {"XDG_CACHE_HOME": str(path / "cache")}
@@ -103,7 +104,7 @@ def _suite(assets: Path, crds: list[Any]) -> list[float]:
         watcher.request("GET", f"{SHIPS}?watch=true")
         with watcher.getresponse() as events:
             for number in range(SPECS):
-                _test(client, f"test-{number}")
+                _test(client, number)
                 while json.loads(events.readline())["type"] != "DELETED":
                     pass
         marks.append(time.monotonic())
@@ -128,8 +129,12 @@ def _install(client: http.client.HTTPSConnection, crds: list[Any]) -> None:
     _call(client, "POST", SHIPS, _ship("first"))
 
 
-def _test(client: http.client.HTTPSConnection, name: str) -> None:
-    template = {"metadata": {"labels": {"ship": name}}, "spec": {"containers": [{"name": "main", "image": "bench:1"}]}}
+def _test(client: http.client.HTTPSConnection, number: int) -> None:
+    name = f"test-{number}"
+    template = {
+        "metadata": {"labels": {"ship": name}},
+        "spec": workloads.pod(name, number * workloads.REPLICAS)["spec"],
+    }
     spec = {"selector": {"matchLabels": {"ship": name}}, "template": template}
     deployment = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec}
     ship = _call(client, "POST", SHIPS, _ship(name))
@@ -142,7 +147,9 @@ def _test(client: http.client.HTTPSConnection, name: str) -> None:
 
 
 def _ship(name: str) -> dict[str, Any]:
-    spec = {"port": "Bergen", "cargo": [{"name": f"crate-{number}", "tons": 1} for number in range(8)]}
+    rng = random.Random(name)
+    cargo = [{"name": f"crate-{key}", "tons": rng.randrange(99)} for key in rng.sample(range(999), rng.randint(1, 15))]
+    spec = {"port": rng.choice(("Bergen", "Hedeby", "Birka")), "cargo": cargo}
     return {"apiVersion": "bench.invalid/v1", "kind": "Ship", "metadata": {"name": name}, "spec": spec}
 
 

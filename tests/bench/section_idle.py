@@ -16,8 +16,8 @@ from support.rootless_host import Computer
 
 NAME = "idle"
 PODS, CONTAINERS = 10, 2
-SETTLE_S, ROUND_S = 15.0, 10.0
-"""A round is a multiple of the periods of leases and heartbeats."""
+SETTLE_S, ROUND_S = 15.0, 60.0
+"""A round is a multiple of the periods of all timers. The median of shorter ones would omit the rare ones."""
 LISTENERS, CONNECTIONS, PROCESSES = 100, 400, 500
 IMAGES, IMAGE_MIB, IMAGE_FILES = 8, 256, 4096
 

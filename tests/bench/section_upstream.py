@@ -1,4 +1,4 @@
-"""Start time and memory of a cluster with knarr's control plane, beside one of ``ctl up --kubernetes``."""
+"""What ``ctl up --kubernetes`` adds to the start time and the memory of a cluster."""
 
 import shutil
 import time
@@ -6,13 +6,18 @@ from pathlib import Path
 
 from bench.cluster import cluster
 from bench.processes import naming, need, need_root, pss_mib
-from bench.report import Row, Section
+from bench.report import Row, Section, number
 from bench.section_memory import SETTLE_S
 from bench.section_startup import deploy_app
 
 from ctl.local.upstream.binaries import PROGRAMS, check_directory
 
 NAME = "upstream"
+MEASURES = (
+    ("additional time until `ctl up` returns", "s"),
+    ("additional time until the app responds", "s"),
+    ("additional memory, PSS", "MiB"),
+)
 
 
 def run(rounds: int, seconds: float) -> Section:
@@ -21,17 +26,15 @@ def run(rounds: int, seconds: float) -> Section:
     need("busybox", *PROGRAMS)
     directory, version = check_directory(Path(str(shutil.which(PROGRAMS[0]))).parent)
     facts = (
-        "Both sides are `ctl up` on an empty state directory, with knarr's store and one of its nodes, and the app of "
-        "the section Startup. The peer adds `--kubernetes DIRECTORY`. Memory is that of the whole cluster, "
+        f"How much more a cluster needs with `ctl up --kubernetes` and Kubernetes {version} than with knarr's own "
+        "control plane. Both start alternately as in [Startup](#startup). Memory is measured "
         f"{SETTLE_S:g} s after the app responds. One more round comes first, to fill the page cache."
     )
     samples = [(_measure(), _measure(f"--kubernetes={directory}")) for _ in range(rounds + 1)][1:]
-    measures = (("until `ctl up` returns", "s"), ("until the app responds", "s"), ("whole cluster, PSS", "MiB"))
-    peer = f"`--kubernetes {version}`"
-    rows = [
-        Row(measure, unit, [ours[index] for ours, _ in samples], [theirs[index] for _, theirs in samples], peer, False)
-        for index, (measure, unit) in enumerate(measures)
-    ]
+    rows = []
+    for index, (measure, unit) in enumerate(MEASURES):
+        added = [upstream[index] - own[index] for own, upstream in samples]
+        rows.append(Row(measure, unit, added, [], "", False, f"{number(min(added))} to {number(max(added))}"))
     return Section(NAME, "With Kubernetes' control plane", rows, facts=facts)
 
 

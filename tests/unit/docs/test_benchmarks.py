@@ -1,6 +1,7 @@
 """docs/benchmarks.md is generated section by section, and the README's figures come from it."""
 
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -81,6 +82,9 @@ def test_the_readme_agrees_with_the_page() -> None:
 def test_a_row_that_is_a_tenth_worse_than_a_commits_is_marked() -> None:
     (slower,) = commits.side_by_side([ingress(800), ingress(900)], [ingress(1000)] * 2, "v1")
     assert (slower.ratios, slower.peer_name, slower.note) == ([0.8, 0.9], "v1", "more than a tenth worse")
+    on_a_slow_host = Section("ingress", "Ingress", [replace(ingress(800).rows[0], peer=[1600])])
+    (drifted,) = commits.side_by_side([on_a_slow_host], [ingress(1000)], "v1")
+    assert (drifted.ratios, drifted.note) == ([0.8], "haproxy was also worse in these rounds; relative to it, 1.0")
     larger = Section("memory", "Memory", [Row("control plane, PSS", "MiB", [40], [], "", False)])
     (smaller,) = commits.side_by_side([MEMORY], [larger], "v1")
     assert (smaller.ratios, smaller.note) == ([2], "")
