@@ -76,6 +76,10 @@ def choice(*values: str) -> Choice:
     return Choice(values)
 
 
+class DefaultInt(int):
+    """A default that a command can distinguish from the same number on the command line."""
+
+
 class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as the default of any parameter
     """An option or argument. As a decorator it adds itself to the parameters of a function.
 

@@ -35,7 +35,7 @@ async def logs(
     follow: bool,
     previous: bool,
     timestamps: bool,
-    tail: int | None,
+    tail: int,
     since: str,
     since_time: str,
     limit_bytes: int,
@@ -66,9 +66,9 @@ async def logs(
         for pod in pods
         for name in (container_names(pod) if all_containers else [container_of(pod, container_name)])
     ]
-    lines = TAIL_BY_SELECTOR if selector and tail is None else tail
+    lines = TAIL_BY_SELECTOR if selector and isinstance(tail, cli.DefaultInt) else tail
     for request in requests:
-        if lines is not None and lines >= 0:
+        if lines >= 0:
             request.tail_lines = lines
     if follow:
         if limit is not None and len(requests) > limit:

@@ -26,7 +26,13 @@ FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_
 @cli.option("-f", "--follow", is_flag=True, help="Follow the log.")
 @cli.option("-p", "--previous", is_flag=True, help="Print the log of the previous instance.")
 @cli.option("--timestamps", is_flag=True, help="Show the time of each line.")
-@cli.option("--tail", type=int, metavar="N", help="Show only the last N lines; -1 is all. With -l, the default is 10.")
+@cli.option(
+    "--tail",
+    type=int,
+    default=cli.DefaultInt(-1),
+    metavar="N",
+    help="Show only the last N lines; -1 is all. With -l, the default is 10.",
+)
 @cli.option("--since", default="", metavar="DURATION", help="Show only lines newer than this duration, such as 5m.")
 @cli.option("--since-time", default="", metavar="RFC3339", help="Show only lines after this time (RFC 3339).")
 @cli.option("--limit-bytes", type=int, default=0, metavar="N", help="Stop after N bytes.")
@@ -62,7 +68,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
         follow=values["follow"],
         previous=values["previous"],
         timestamps=values["timestamps"],
-        tail_lines=None if (tail := values["tail"]) is None or tail < 0 else tail,
+        tail_lines=values["tail"] if values["tail"] >= 0 else None,
         limit_bytes=values["limit_bytes"],
     )
     chunks = server.stream("Log", request, "LogChunk")
