@@ -144,7 +144,9 @@ class Campaign:
         totals = Counter()
         for path in self.sources:
             tree = ast.parse(Path(path).read_bytes())
-            mutants = [pair for node in ast.walk(tree) for pair in replacements(node)]
+            names = self.options.functions
+            roots = [node for node in ast.walk(tree) if getattr(node, "name", "") in names] if names else [tree]
+            mutants = [pair for root in roots for node in ast.walk(root) for pair in replacements(node)]
             random.Random(self.options.seed).shuffle(mutants)
             for old, new in mutants[: self.options.sample]:
                 result = self.run_mutant(path, tree, old, new)
@@ -159,6 +161,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sources", nargs="+", type=Path, required=True)
     parser.add_argument("--tests", nargs="+", required=True)
+    parser.add_argument("--functions", nargs="+", help="mutate only the functions with these names")
     parser.add_argument("--sample", type=int, default=8, help="mutants for each source file")
     parser.add_argument("--seed", type=int, default=1)
     arguments = parser.parse_args()

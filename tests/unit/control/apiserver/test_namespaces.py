@@ -8,7 +8,7 @@ from support.waiting import until_async
 
 from control.apiserver.background import namespace_deletion
 from control.client import Client
-from protos.k8s.core_v1_pb2 import Namespace
+from protos.k8s.core_v1_pb2 import ConfigMap, Namespace
 
 
 @pytest.fixture
@@ -40,6 +40,31 @@ async def test_a_slow_namespace_deletion_does_not_block_another(
         release.set()
         await _wait_until_deleted(client, "a")
     await server.stop()
+
+
+async def test_a_new_namespace_with_the_name_of_a_deleted_one_keeps_its_objects(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rounds, empty = [], namespace_deletion._empty
+
+    async def empty_and_recreate(registry: Any, namespace: Namespace) -> None:
+        await empty(registry, namespace)
+        if not rounds:
+            if (await client.list(Namespace, field_selector="metadata.name=a")).items:
+                return  # the old namespace needs another round
+            await client.create(Namespace(metadata={"name": "a"}))
+            await client.create(ConfigMap(metadata={"name": "data", "namespace": "a"}))
+        rounds.append(asyncio.current_task())
+
+    monkeypatch.setattr(namespace_deletion, "_empty", empty_and_recreate)
+    await client.create(Namespace(metadata={"name": "a"}))
+    await client.delete(Namespace, "a")
+    await until_async(lambda: rounds and (rounds[0].done() or rounds[1:]), "the deletion to end or to continue")
+    assert await client.get(ConfigMap, "data", "a")
+
+
+def test_an_empty_namespace_reports_no_failure() -> None:
+    assert {status for _, status, _, _ in namespace_deletion.RemainingContent().conditions()} == {"False"}
 
 
 async def _wait_until_deleted(client: Client, name: str) -> None:

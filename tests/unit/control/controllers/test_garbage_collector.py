@@ -8,7 +8,7 @@ from support.waiting import until_async
 
 from control.api import meta
 from control.client import Client, errors
-from control.controllers.cleanup.garbage_collector import GarbageCollector
+from control.controllers.cleanup.garbage_collector import GarbageCollector, Verdict, classify, orphans_dependents
 from control.controllers.controller import Environment
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
@@ -164,3 +164,28 @@ async def test_foreground_deletion_completes_when_its_last_dependent_has_another
         return sorted(remaining) == ["shared", "staying"] and owner_names == ["staying"]
 
     await until_async(finalized, retry_on=errors.NotFound)
+
+
+@pytest.mark.parametrize("propagation", ["Foreground", "Orphan"])
+async def test_an_owner_without_dependents_is_finalized(
+    client: Client, controllers: Environment, propagation: str
+) -> None:
+    await client.create(config_map("alone"))
+    await client.delete(core.ConfigMap, "alone", "default", propagation=propagation)
+    await until_async(lambda: _is_gone(client, core.ConfigMap, "alone"))
+
+
+def test_a_finalizer_has_no_effect_before_its_owner_is_deleted() -> None:
+    owner = core.ConfigMap(metadata={"uid": "u1", "finalizers": ["foregroundDeletion", "orphan"]})
+    assert classify(config_map("data", {"uid": "u1"}), lambda _: owner) == Verdict()
+    assert not orphans_dependents(owner)
+
+
+def test_a_dependent_that_no_owner_waits_for_is_deleted_in_the_background() -> None:
+    assert classify(config_map("data", {"uid": "u1"}), lambda _: None) == Verdict(True, "Background")
+
+
+async def test_a_built_in_kind_is_still_collected_after_a_crd_with_its_name_is_deleted(client: Client) -> None:
+    collector, name = GarbageCollector(Environment(client)), "ingresses.networking.k8s.io"
+    collector._definition_changed(CustomResourceDefinition(metadata={"name": name}), None)
+    assert name in collector.kinds

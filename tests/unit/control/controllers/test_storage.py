@@ -18,7 +18,7 @@ from control.controllers.controller import Environment
 from control.controllers.storage.claims import ClaimController, plan
 from control.controllers.storage.ephemeral import EphemeralVolumeController
 from control.controllers.storage.volumes import VolumeController
-from control.kubelet.storage.provisioner import Provisioner
+from control.kubelet.storage.provisioner import Provisioner, volume_for
 from control.scheduler.scheduler import Scheduler
 from control.scheduler.storage import storage_of
 from protos.k8s import core_v1_pb2 as core
@@ -308,3 +308,32 @@ async def test_a_deleted_volume_stays_while_it_is_bound(client: Client) -> None:
         await controller.sync("disk")
         informer.cancel()
     assert (await client.get(core.PersistentVolume, "disk")).status.phase == "Bound"
+
+
+async def test_a_node_reclaims_only_its_own_volumes(client: Client, tmp_path: Path) -> None:
+    """Hosts use the same paths, and Kubernetes' API server sends each node the volumes of all."""
+    provisioner = Provisioner(client, EventRecorder(client, "kubelet"), "n1", tmp_path)
+
+    def is_reclaimed(node: str, root: Path) -> bool:
+        released = volume_for(claim(), ON_NODES, node, root)
+        released.status.phase = "Released"
+        return provisioner._is_reclaimable(released)
+
+    assert is_reclaimed("n1", tmp_path)
+    assert not is_reclaimed("n2", tmp_path)
+    assert not is_reclaimed("n1", tmp_path / "other")
+
+
+async def test_a_bound_claim_gets_no_second_volume(client: Client, tmp_path: Path) -> None:
+    provisioner, selected = Provisioner(client, EventRecorder(client, "kubelet"), "n1", tmp_path), claim()
+    selected.metadata.annotations[claims.SELECTED_NODE] = "n1"
+    assert provisioner._needs_volume(selected)
+    selected.spec.volumeName = "restored"
+    assert not provisioner._needs_volume(selected)
+
+
+async def test_a_volume_is_not_released_while_the_cache_has_an_earlier_claim_of_that_name(client: Client) -> None:
+    controller, current = VolumeController(Environment(client)), await client.create(claim(uid=""))
+    controller.claims._put(claim(uid="earlier"))
+    reference = {"namespace": "default", "name": "data", "uid": current.metadata.uid}
+    assert await controller._phase(volume("v", claimRef=reference)) == "Bound"

@@ -1,0 +1,52 @@
+"""The image garbage collector removes only unused images, and no more of them than the disk needs."""
+
+import pytest
+
+from control.kubelet.config.settings import ImagePolicy
+from control.kubelet.decisions.eviction.pressure import Level
+from control.kubelet.housekeeping.image_gc import ImageCollector
+from protos.cri import runtime_pb2 as cri
+
+
+class Node:
+    """A runtime with the images a, b and c of 5 bytes each, and the signals of its disk of 100 bytes."""
+
+    def __init__(self, available, containers=()):
+        self.available, self.containers = available, containers
+        self.stored, self.warnings = ["a", "b", "c"], []
+
+    @property
+    def images(self):
+        return None if self.available is None else Level(self.available, 100)
+
+    async def find_images(self):
+        pass
+
+    async def call(self, name, request):
+        if name == "ListImages":
+            return cri.ListImagesResponse(images=[{"id": key, "repo_tags": [f"{key}:1"]} for key in self.stored])
+        if name == "ListContainers":
+            return cri.ListContainersResponse(containers=self.containers)
+        self.stored.remove(request.image.image)
+        self.available += 5
+        return cri.RemoveImageResponse()
+
+    async def collect(self):
+        policy = ImagePolicy(high_percent=85, low_percent=80, age_min_s=0)
+        await ImageCollector(self, self, policy, lambda *warning: self.warnings.append(warning)).collect()
+
+
+@pytest.mark.parametrize(("available", "kept"), [(None, "abc"), (16, "abc"), (15, "bc"), (14, "c")])
+async def test_images_are_removed_from_the_high_threshold_down_to_the_low_one(available, kept):
+    node = Node(available)
+    await node.collect()
+    assert (node.stored, node.warnings) == ([*kept], [])
+
+
+@pytest.mark.parametrize("container", [{"image_id": "a"}, {"image_ref": "a"}, {"image": {"image": "a:1"}}])
+async def test_an_image_in_use_is_kept_although_the_disk_stays_full(container):
+    node = Node(1, [container])
+    await node.collect()
+    assert node.stored == ["a"]
+    [(reason, message)] = node.warnings
+    assert reason == "FreeDiskSpaceFailed" and "freed 10 bytes" in message

@@ -1,0 +1,88 @@
+"""When ``ctl down`` removes the state directory, and when it refuses to."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from ctl.admin import down
+from ctl.local.host import systemd
+from ctl.local.host.rootless import namespaces
+from ctl.local.membership import controlplane
+from ctl.local.state import reservations
+from ctl.local.state.errors import Leftovers, LocalClusterError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, write_settings
+from ctl.main import run
+from knarr.linux import procfs
+
+
+@pytest.fixture
+def layout(tmp_path, monkeypatch):
+    """The steps that enter namespaces or change the host's network are left to the end-to-end tests."""
+    monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
+    monkeypatch.setattr(systemd, "UNITS", tmp_path / "units")
+    monkeypatch.setattr(namespaces, "inside", lambda *_: nullcontext())
+    monkeypatch.setattr(down, "bring_down", lambda *_, **__: True)
+    return Layout(tmp_path / "state")
+
+
+def create_cluster(layout, **settings):
+    """Write the files of a stopped cluster, and return the directory of a volume."""
+    (volume := layout.volumes / "db").mkdir(parents=True)
+    write_settings(layout, Settings("a", "127.0.0.1", **settings))
+    return volume
+
+
+def run_down(layout, *flags):
+    run([f"--state-dir={layout.state_dir}", "down", *flags])
+
+
+def test_only_purge_removes_the_data(layout, capsys):
+    volume = create_cluster(layout)
+    run_down(layout)
+    assert volume.exists() and "the state is kept" in capsys.readouterr().out
+    run_down(layout, "--purge")
+    assert not layout.state_dir.exists() and "with 1 volume" in capsys.readouterr().out
+    run_down(layout, "--purge")
+    assert "nothing is running" in capsys.readouterr().out
+
+
+def test_a_control_plane_is_not_purged_while_others_run(layout, monkeypatch):
+    volume = create_cluster(layout, members="a=https://127.0.0.1:1,b=https://127.0.0.2:1")
+    monkeypatch.setattr(controlplane, "others", lambda _: ["b"])
+    run_down(layout)
+    with pytest.raises(LocalClusterError, match="still running on b"):
+        run_down(layout, "--purge")
+    assert volume.exists()
+
+
+def test_purge_reports_the_objects_that_remain_in_etcd(layout, capsys):
+    create_cluster(layout, store="https://127.0.0.1:1")
+    run_down(layout, "--purge")
+    assert "its objects remain in etcd" in capsys.readouterr().out
+
+
+def test_nothing_is_purged_while_a_volume_is_mounted(layout, monkeypatch):
+    volume = create_cluster(layout)
+    monkeypatch.setattr(procfs, "mounts", lambda: [procfs.Mount(f"2 1 8:1 /home {volume} rw - ext4 /dev/sda1 rw")])
+    with pytest.raises(Leftovers, match="volumes/db"):
+        down.purge_state(layout)
+    assert volume.exists() and layout.settings.exists()
+
+
+def test_logs_without_a_cluster_are_purged_only_after_a_rootless_start(layout):
+    layout.logs.mkdir(parents=True)
+    with pytest.raises(LocalClusterError, match="nothing was removed"):
+        down.purge_state(layout)
+    layout.rootless.touch()
+    down.purge_state(layout)
+    assert not layout.state_dir.exists()
+
+
+def test_without_purge_pods_get_their_grace_periods_and_the_unit_stays(layout, monkeypatch):
+    create_cluster(layout)
+    stops = []
+    monkeypatch.setattr(down, "bring_down", lambda *_, **options: stops.append(options))
+    monkeypatch.setattr(systemd, "remove", lambda _: pytest.fail("the unit was removed"))
+    run_down(layout)
+    assert stops == [{"keep": True, "timeout_s": down.TIMEOUT_S}]
