@@ -6,6 +6,11 @@ The kernel holds the reservations, so they apply across workers and runs, and ar
 import atexit
 import socket
 from collections import deque
+from ipaddress import IPv4Address, IPv4Network
+
+from knarr.linux import procfs
+
+POD_NETWORKS = IPv4Network("10.240.0.0/12")
 
 _ports: "deque[socket.socket]" = deque()
 
@@ -37,11 +42,14 @@ def reserve_port() -> socket.socket:
 
 
 class NetworkNumber:
-    """A number below 256, reserved until ``close``: the third byte of a pod network."""
+    """A number below 256, reserved until ``close``: the third byte of a pod network in ``POD_NETWORKS``."""
 
     def __init__(self) -> None:
         self._held = socket.socket(socket.AF_UNIX)
-        for self.value in range(256):
+        # The bridges of a killed run outlive its reservations, and their routes would take precedence over new ones.
+        routed = [IPv4Address(route.destination) for route in procfs.routes() if route.prefix_length >= 24]
+        taken = {address.packed[2] for address in routed if address in POD_NETWORKS}
+        for self.value in sorted(set(range(256)) - taken):
             try:
                 return self._held.bind(f"\0knarr-test-network-{self.value}")
             except OSError:

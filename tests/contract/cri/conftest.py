@@ -31,6 +31,9 @@ from support.waiting import TIMEOUT_FACTOR, until
 from cri_runtime.network.node import remove_bridge
 from cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX
 from cri_runtime.shim.supervisor import SPARE
+from cri_runtime.teardown import mounts_below
+from knarr.linux.constants import MNT_DETACH
+from knarr.linux.mount import umount2
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
@@ -357,6 +360,8 @@ class Runtime:
         self.cgroup.rmdir()
         for top in {cgroup2(), *Path("/sys/fs/cgroup").iterdir()}:
             _remove_cgroups(top / self.tag)
+        for point in mounts_below(self.base / "state", self.base / "root"):  # Ctrl-C also stops the daemon
+            umount2(str(point), MNT_DETACH)
         with Netlink() as routes, Netlink(NETLINK_NETFILTER) as tables:
             remove_bridge(self.tag, routes, tables)
         self.number.close()

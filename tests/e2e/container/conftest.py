@@ -1,6 +1,5 @@
 """Two nodes on one host, each with its own runtime, directories and bridge, and a shared registry."""
 
-import asyncio
 import io
 import os
 import pty
@@ -23,7 +22,6 @@ from support import preloaded, reservations
 from support.leftovers import pooled_sandboxes
 from support.waiting import until
 
-from cri_runtime.network import BridgeNetwork
 from cri_runtime.registry.users import crypt
 from ctl.lib.errors import report
 from ctl.main import run
@@ -50,31 +48,17 @@ class Node:
         self.base = Path(tempfile.mkdtemp(prefix="kn", dir="/tmp"))
         self._number = reservations.NetworkNumber()
         self.endpoint = f"unix://{self.base}/c.sock"
-        self.network = (
-            f"kn{secrets.token_hex(3)}",
-            f"10.{240 + number}.{self._number.value}.0/24",
-            self.base / "run/network",
-        )
+        self.pod_cidr = f"10.{240 + number}.{self._number.value}.0/24"
+        self._command = [
+            *(sys.executable, "-m", "cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
+            *(f"--listen={self.endpoint}", f"--bridge=kn{secrets.token_hex(3)}", f"--pod-cidr={self.pod_cidr}"),
+        ]
         self._log = (self.base / "log").open("ab")
         self.start()
 
     def start(self) -> None:
         """Start the runtime, again after it was killed."""
-        self.process = subprocess.Popen(
-            [
-                *(
-                    sys.executable,
-                    "-m",
-                    "cri_runtime",
-                    "--root",
-                    str(self.base / "root"),
-                    "--state",
-                    f"{self.base}/run",
-                ),
-                *("--listen", self.endpoint, "--bridge", self.network[0], "--pod-cidr", self.network[1]),
-            ],
-            stderr=self._log,
-        )
+        self.process = subprocess.Popen(self._command, stderr=self._log)
 
     def wait_ready(self) -> None:
         """Wait until the runtime accepts connections."""
@@ -125,20 +109,13 @@ class Node:
         return [trace for trace in paths if not any(waiting in trace for waiting in pooled)]
 
     def close(self) -> None:
-        """Stop the runtime and remove its network."""
-        self.clear()
+        """Stop the runtime and remove its containers and networks, also if Ctrl-C has already stopped it."""
         self.process.terminate()
         self.process.wait(20)
         self._log.close()
-        asyncio.run(_teardown(BridgeNetwork(*self.network)))
+        subprocess.run([*self._command, "--teardown"], check=True, capture_output=True)
         self._number.close()
         shutil.rmtree(self.base, ignore_errors=True)
-
-
-async def _teardown(network: BridgeNetwork) -> None:
-    await network.setup()
-    await network.teardown()
-    await network.aclose()
 
 
 @pytest.fixture(scope="session")

@@ -22,7 +22,7 @@ def test_a_health_check_follows_its_command(node: Any) -> None:
 
 
 def test_addresses_and_names_on_several_networks(node: Any) -> None:
-    subnet = node.network[1].replace("10.240.", "10.243.")  # other engines of this host allocate the default subnets
+    subnet = node.pod_cidr.replace("10.240.", "10.243.")  # other engines of this host allocate the default subnets
     for name in ("front", "back"):
         node.container("network", "create", name)
     node.container("network", "rm", "front")

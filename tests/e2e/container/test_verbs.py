@@ -324,7 +324,7 @@ i=0; while [ $i -lt 40 ]; do busybox sleep 5 & i=$((i+1)); done"""
     result = node.run("container", "run", "--rm", *args[:-2], *B, "sh", "-c", script)
     assert result.stdout.split()[:3] == ["100", "200", "10240"] and "can't fork" in result.stderr
     lines = dict(line.split("\t")[::-1] for line in result.stdout.splitlines() if "\t" in line)
-    gateway = node.network[1].replace("0/24", "1")
+    gateway = node.pod_cidr.replace("0/24", "1")
     assert lines["db"] == "1.2.3.4" and lines["host.docker.internal"] == gateway
 
 

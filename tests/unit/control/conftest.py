@@ -224,6 +224,6 @@ def address() -> Iterator[str]:
     if os.geteuid():
         pytest.skip("needs root")
     ip = f"198.51.{100 + os.getpid() // 250 % 100}.{1 + os.getpid() % 250}"
-    subprocess.run(["ip", "address", "add", f"{ip}/32", "dev", "lo"], check=True)
+    subprocess.run(["ip", "address", "replace", f"{ip}/32", "dev", "lo"], check=True)  # a killed run may leave it
     yield ip
     subprocess.run(["ip", "address", "del", f"{ip}/32", "dev", "lo"], check=True)

@@ -1,6 +1,5 @@
 """``ctl cri`` as a user runs it: a process, on two CRI runtimes, of which one is not knarr's."""
 
-import asyncio
 import importlib.util
 import io
 import os
@@ -18,7 +17,6 @@ from support import preloaded
 from support.reservations import NetworkNumber
 from support.waiting import until
 
-from cri_runtime.network import BridgeNetwork
 from ctl.lib.errors import report
 from ctl.main import run
 
@@ -61,7 +59,7 @@ def endpoint(runtime: str, containerd_module: Any) -> Iterator[str]:
 
 @contextmanager
 def knarr(directory: Path, cidr: str) -> Iterator[str]:
-    """Run a private cri_runtime, and remove its bridge and nftables table afterwards."""
+    """Run a private cri_runtime, and remove its pods, bridge and nftables table afterwards."""
     bridge, address = f"kr{os.getpid() % 100000}", f"unix://{directory}/c.sock"
     path_flags = [f"--root={directory}/root", f"--state={directory}/state", f"--listen={address}"]
     command = [sys.executable, "-m", "cri_runtime", *path_flags, f"--bridge={bridge}", f"--pod-cidr={cidr}"]
@@ -72,16 +70,9 @@ def knarr(directory: Path, cidr: str) -> Iterator[str]:
         fixture.wait_for_socket(directory / "c.sock", process)
         yield address
     finally:
-        fixture.remove_pods(address)
         process.terminate()
         process.wait(20)
-        asyncio.run(teardown(BridgeNetwork(bridge, cidr, directory / "state/network")))
-
-
-async def teardown(network: BridgeNetwork) -> None:
-    await network.setup()
-    await network.teardown()
-    await network.aclose()
+        subprocess.run([*command, "--teardown"], check=True, capture_output=True)
 
 
 def load_images(directory: Path, address: str, containerd_module: Any) -> None:
