@@ -51,8 +51,9 @@ class JoinTokenController(Controller):
             await self._sign(info, tokens)
 
     async def _delete(self, secret: core.Secret) -> None:
+        version = secret.metadata.resourceVersion  # the token may have been extended since it was cached
         try:
-            await self.client.delete(core.Secret, secret.metadata.name, secret.metadata.namespace)
+            await self.client.delete(core.Secret, secret.metadata.name, jointokens.NAMESPACE, resource_version=version)
             log.info("deleted an expired join token", extra={"secret": secret.metadata.name})
         except errors.NotFound:
             return

@@ -41,8 +41,9 @@ class CSRCleanerController(Controller):
         if left_s > 0:
             self.queue.add_after(key, left_s)
             return
+        version = request.metadata.resourceVersion  # it may have been approved or replaced since it was cached
         try:
-            await self.client.delete(CertificateSigningRequest, request.metadata.name)
+            await self.client.delete(CertificateSigningRequest, request.metadata.name, resource_version=version)
             log.info("deleted an old certificate signing request", extra={"request": request.metadata.name})
         except errors.NotFound:
             return

@@ -124,7 +124,9 @@ class ResourceClaimController(Controller):
             owner = next((reference for reference in claim.metadata.ownerReferences if reference.kind == "Pod"), None)
             pod = self.pods.get(f"{claim.metadata.namespace}/{owner.name}") if owner is not None else None
             if pod is not None and owner is not None and pod.metadata.uid == owner.uid and meta.pod_is_finished(pod):
-                await self.client.delete(ResourceClaim, claim.metadata.name, claim.metadata.namespace)
+                await self.client.delete(
+                    ResourceClaim, claim.metadata.name, claim.metadata.namespace, uid=claim.metadata.uid
+                )
 
     async def _uses(self, namespace: str, user: ResourceClaimConsumerReference) -> bool:
         """Whether a pod can still use a claim that is reserved for it."""

@@ -1,16 +1,24 @@
 """A controller whose cache lags behind the API server deletes nothing that the user has decided to keep."""
 
 import asyncio
+import time
 from contextlib import suppress
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
+from control.api.security import jointokens
 from control.client import errors
 from control.client.events import EventRecorder
+from control.controllers.auth.bootstrap_tokens import JoinTokenController
+from control.controllers.auth.csr_cleaner import CSRCleanerController
 from control.controllers.cleanup.garbage_collector import GarbageCollector
 from control.controllers.controller import Environment
 from control.kubelet.storage.provisioner import Provisioner, volume_for
 from protos.k8s import core_v1_pb2 as core
+from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from protos.k8s.storage_v1_pb2 import StorageClass
 
 
@@ -54,3 +62,38 @@ async def test_the_provisioner_follows_the_current_reclaim_policy(client, tmp_pa
     await provisioner._next()
 
     assert (tmp_path / name).exists() is (policy == "Retain")
+
+
+@pytest.mark.parametrize(("year", "is_kept"), [(2999, True), (2001, False)])
+async def test_a_join_token_that_was_extended_is_kept(client, year, is_kept):
+    metadata = {"name": "bootstrap-token-abcdef", "namespace": jointokens.NAMESPACE}
+    data = {"expiration": b"2001-01-01T00:00:00Z"}
+    token = await client.create(core.Secret(metadata=metadata, type=jointokens.TYPE, data=data))
+    controller = JoinTokenController(Environment(client))
+    await fill_once(controller.env.informer(core.Secret))
+    token.data["expiration"] = f"{year}-01-01T00:00:00Z".encode()
+    await client.update(token)
+
+    with suppress(errors.Conflict):
+        await controller.sync("tokens")
+
+    assert bool((await client.list(core.Secret, jointokens.NAMESPACE)).items) is is_kept
+
+
+@pytest.mark.parametrize("is_replaced", [True, False])
+async def test_a_new_signing_request_with_the_name_of_an_expired_one_is_kept(client, is_replaced):
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    signed = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
+    pem = signed.public_bytes(serialization.Encoding.PEM)
+    spec = {"request": pem, "signerName": "example.com/ours", "usages": ["client auth"]}
+    await client.create(CertificateSigningRequest(metadata={"name": "web"}, spec=spec))
+    controller = CSRCleanerController(Environment(client, now=lambda: time.time() + 25 * 3600))
+    await fill_once(controller.env.informer(CertificateSigningRequest))
+    if is_replaced:
+        await client.delete(CertificateSigningRequest, "web")
+        await client.create(CertificateSigningRequest(metadata={"name": "web"}, spec=spec))
+
+    with suppress(errors.Conflict):
+        await controller.sync("web")
+
+    assert bool((await client.list(CertificateSigningRequest)).items) is is_replaced
