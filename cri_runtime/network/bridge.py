@@ -25,7 +25,7 @@ from cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkErr
 from cri_runtime.network.hostnet import HostNamespace
 from cri_runtime.network.hostports import HostPorts, plan_host_ports, plan_listening_ports
 from cri_runtime.network.ipam import AddressPool
-from cri_runtime.network.node import firewall_of, remove_bridge, route_localhost, table_exists
+from cri_runtime.network.node import firewall_of, remove_bridge, route_conflict, route_localhost, table_exists
 from cri_runtime.network.private import PrivateAddresses
 from cri_runtime.network.reservation import SOCKETS_MAX, Endpoint, ReservedPorts
 from cri_runtime.network.types import Attachment, HostNetwork, PodIdentity, PortMapping, Subnet, UserNetwork
@@ -100,6 +100,7 @@ class BridgeNetwork:
         self._pending_reconcile: set[str] | None = None  # the live sandboxes of a reconcile that waits for the setup
         self._deletion: Future[None] | None = None
         self._state = (False, "NetworkPluginNotReady", "the bridge network is not set up yet")
+        self._route_conflict = ""  # this does not fail the setup, which a teardown needs too
         # Created by the first _setup, used only in the thread:
         self._sockets: tuple[Netlink, Netlink] | None = None
         self._index = 0
@@ -181,6 +182,8 @@ class BridgeNetwork:
 
     def ready(self) -> tuple[bool, str, str]:
         """CRI's NetworkReady condition: status, reason, message."""
+        if self._state[0] and (conflict := self._route_conflict):
+            return False, "NetworkPluginNotReady", conflict
         return self._state
 
     async def keep(self) -> None:
@@ -334,6 +337,13 @@ class BridgeNetwork:
         self._index = link.index
         if self._namespace:
             self._namespace.converge(self._routes, link.index, self._mtu)
+        self._check_route()
+
+    def _check_route(self) -> str:
+        """Update the conflict that :meth:`ready` reports, and return it. The engine checks its subnets itself."""
+        if not self._user:
+            self._route_conflict = route_conflict(self._bridge, IPv4Network(self._pool.network))
+        return self._route_conflict
 
     def _ipv6_addresses(self, index: int, addresses: list[Interface]) -> list[Request]:
         """Give a device the second of its ``addresses``, if any, and the link-local one that neighbor discovery
@@ -356,6 +366,8 @@ class BridgeNetwork:
         mappings: list[PortMapping],
         lineage: str,
     ) -> Attachment:
+        if self._route_conflict and self._check_route():  # the user may just have resolved it
+            raise DeviceConflict(self._route_conflict)
         try:
             by_version = {address.version: address for address in requested}
             addresses = [pool.allocate(owner, by_version.get(pool.network.version), lineage) for pool in self._pools]

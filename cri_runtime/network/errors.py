@@ -4,7 +4,7 @@ NetworkError
 ├── AddressesExhausted   every address of the pod CIDR is taken
 ├── AddressTaken         the requested address is in use
 ├── HostPortTaken        another pod has the host port
-├── DeviceConflict       the bridge's name belongs to some other device
+├── DeviceConflict       the bridge's name or route belongs to some other device
 ├── ConfigInvalid        a CNI configuration cannot be used
 ├── PluginFailed         a CNI plugin failed; carries its code, message and details
 └── KernelRefused        a netlink request failed; chained to the OSError
@@ -28,7 +28,7 @@ class HostPortTaken(NetworkError):
 
 
 class DeviceConflict(NetworkError):
-    """The bridge's name belongs to a device that is not a bridge."""
+    """The bridge's name belongs to a device that is not a bridge, or another device has the bridge's route."""
 
 
 class ConfigInvalid(NetworkError):

@@ -1,11 +1,12 @@
 """What a pod network has on its node beyond the bridge itself, and the removal of all that."""
 
 import errno
+from ipaddress import IPv4Network
 from pathlib import Path
 
 from cri_runtime.linux import links
 from cri_runtime.network.ruleset import table_of
-from knarr.linux import forwarding, nft
+from knarr.linux import forwarding, nft, procfs
 from knarr.linux.firewall.kernel import Firewall
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.trees import remove_tree
@@ -18,6 +19,17 @@ DEVICES = forwarding.IPV4.devices
 def table_exists(tables: Netlink, name: str) -> bool:
     """Whether the nftables table ``name`` exists."""
     return bool(tables.request(nft.get_table(name)))
+
+
+def route_conflict(bridge: str, pods: IPv4Network) -> str:
+    """Describe another device's route that takes the packets for all of ``pods``. Empty if there is none."""
+    destination = (int(pods.network_address), pods.prefixlen)
+    # The kernel accepts several routes to one network without an error, and uses the one that it lists first.
+    devices = (route.device for route in procfs.routes() if (route.destination, route.prefix_length) == destination)
+    if (device := next(devices, bridge)) == bridge:
+        return ""
+    cause = f"the host routes {pods} to the device {device}, so pods and containers on {bridge} are unreachable"
+    return f"{cause}: remove that device or its route, or choose another address range"
 
 
 def route_localhost(bridge: str) -> None:

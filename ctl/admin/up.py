@@ -5,7 +5,7 @@ import json
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence, Set
-from contextlib import aclosing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial, wraps
 from ipaddress import IPv4Address
@@ -35,10 +35,10 @@ from ctl.local.host.clients import client_of
 from ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, converge, missing, prepare
 from ctl.local.host.firewall import firewall_warnings
 from ctl.local.host.node_marks import mark_nodes
+from ctl.local.host.node_readiness import wait_for_node
 from ctl.local.host.ports import check_available, check_network
-from ctl.local.host.processes import find, log_tail
+from ctl.local.host.processes import find
 from ctl.local.host.proxy_settings import changed_proxy_warning
-from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
 from ctl.local.host.restart import find_outdated, restart_components
 from ctl.local.host.rootless.namespaces import as_root, print_limitations
 from ctl.local.membership import kubeadm, members, registry_hosting
@@ -47,13 +47,13 @@ from ctl.local.membership.upgrade_lock import upgrade_lock
 from ctl.local.membership.worker_certificates import renew_worker
 from ctl.local.state import upgrade_notes, wireguard
 from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, apiserver, components, kubelet, runtime, store
+from ctl.local.state.components import Component, apiserver, components, runtime, store
 from ctl.local.state.encryption import write_encryption
 from ctl.local.state.errors import LocalClusterError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.losses import loss_warnings
-from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.nodes import nodes
 from ctl.local.state.pki import ensure_key, ensure_pki, protect
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import flags, write_settings
@@ -66,7 +66,6 @@ from raftstore.errors import EtcdError
 
 if TYPE_CHECKING:
     from control.client import Client
-    from protos.k8s import core_v1_pb2 as core
 
 
 def _choose_control_plane(command: Callable[..., None]) -> Callable[..., None]:
@@ -368,7 +367,7 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
             async with asyncio.TaskGroup() as tasks:
                 for node in all_nodes if settings.has_node else ():
                     since_s = started_at if node.kubelet in (*started, *renewed) else 0
-                    tasks.create_task(_wait_for_node(client, cluster, node, since_s))
+                    tasks.create_task(wait_for_node(client, cluster, node, since_s))
             if not settings.joined and settings.has_node:
                 await mark_nodes(client, [node.name for node in all_nodes], settings.node_specs.split())
             if not settings.joined:
@@ -422,45 +421,3 @@ async def _publish_registry(client: "Client", cluster: LocalCluster, report: Rep
         await registry_hosting.publish(client, cluster.settings)
     except errors.ApiError as err:  # an admission webhook may deny it, or not be running yet
         report(f"warning: cannot publish the ConfigMap {registry_hosting.NAME}: {err}")
-
-
-async def _wait_for_node(client: "Client", cluster: LocalCluster, node: Node, since_s: int) -> None:
-    """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
-
-    Raises LocalClusterError after the deadline.
-    """
-    from control.client import errors
-
-    try:
-        agent = kubelet(cluster, node)
-        ready = _until_ready(client, node.name, since_s)
-        with waiting_for(f"node {node.name} to become Ready", cluster.layout.log(node.kubelet)):
-            await wait_adjusted_for_load(ready, lambda: find(agent, cluster.layout), HEALTH_DEADLINE_S)
-    except (TimeoutError, errors.ApiError) as err:
-        reason = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
-        log = cluster.layout.log(node.kubelet)
-        tail = "".join(f"\n  | {line}" for line in log_tail(log))
-        raise LocalClusterError(f"node {node.name} is not Ready{reason}; the last lines of {log}:{tail}") from err
-
-
-async def _until_ready(client: "Client", node: str, since_s: int) -> None:
-    while not await _watch_until_ready(client, node, since_s):
-        pass
-
-
-async def _watch_until_ready(client: "Client", node: str, since_s: int) -> bool:
-    """Watch the node until it is Ready. Returns False if the server closes the watch first."""
-    from protos.k8s import core_v1_pb2 as core
-
-    async with aclosing(client.watch(core.Node, field_selector=f"metadata.name={node}")) as events:
-        async for event in events:
-            if event.type in ("ADDED", "MODIFIED") and _is_ready(event.object, since_s):
-                return True
-    return False
-
-
-def _is_ready(node: "core.Node", since_s: int) -> bool:
-    return any(
-        condition.type == "Ready" and condition.status == "True" and condition.lastHeartbeatTime.seconds >= since_s
-        for condition in node.status.conditions
-    )

@@ -256,7 +256,7 @@ class NodeReporter:
         self._lease: Lease | None = None
         self._last_health = RuntimeHealth()
         self._images: list[core.ContainerImage] = []
-        self._runtime_cidr = self._range_problem = ""
+        self._runtime_cidr = self._range_problem = self._logged_problem = ""
         self._registered_at = 0.0
         self._runtime_seen_at = -RUNTIME_GRACE_S
         self._changed = asyncio.Event()
@@ -297,6 +297,7 @@ class NodeReporter:
         await self._update_runtime_cidr(self.node.spec.podCIDR)
         await self._list_images()
         now, health = self.now(), await self._health()
+        self._log_readiness(health.problem)
         # A negative age means that the clock was set back, which must not postpone the report.
         due = not 0 <= now - self._reported_at < STATUS_EVERY_S
         changed = self._changed_node(self.node, health, now)
@@ -310,6 +311,14 @@ class NodeReporter:
                 newest = await self.client.get(core.Node, self.identity.name)
                 self.node = await self.client.update_status(self._changed_node(newest, health, now))
             self._reported_at, self._last_report = now, (self.node.metadata.resourceVersion, changed.status)
+
+    def _log_readiness(self, problem: str) -> None:
+        """Log each change, because ``ctl up`` quotes this log while it waits for the node."""
+        if problem and problem != self._logged_problem:
+            log.info("node is not ready", extra={"cause": problem})
+        elif self._logged_problem and not problem:
+            log.info("node is ready")
+        self._logged_problem = problem
 
     async def _list_images(self) -> None:
         with suppress(RuntimeCallError, TimeoutError):  # the last list stays

@@ -156,6 +156,19 @@ async def test_a_node_is_not_ready_while_its_runtime_rejects_the_pod_cidr(tmp_pa
         assert (ready.message if ready.status == "False" else "") == message
 
 
+async def test_the_log_says_once_why_the_node_is_not_ready(tmp_path, caplog):
+    runtime = FakeRuntime()
+    reporter = NodeReporter(OneNode(), runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))
+    with caplog.at_level("INFO"):
+        for runtime.up in (False, False, True, True):
+            await reporter._report()
+    records = [record for record in caplog.records if record.message.startswith("node is")]
+    assert [(record.message, getattr(record, "cause", "")) for record in records] == [
+        ("node is not ready", "container runtime is down: connection refused"),
+        ("node is ready", ""),
+    ]
+
+
 async def test_a_node_reports_the_pod_cidr_of_its_runtime(tmp_path: Path) -> None:
     api, runtime = OneNode(), FakeRuntime()
     identity = Identity("n", "10.1.3.1", pod_cidr="10.1.3.0/24", machine_ip="192.0.2.1")

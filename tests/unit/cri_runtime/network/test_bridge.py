@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 from collections.abc import Callable
+from contextlib import aclosing
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
@@ -331,6 +332,53 @@ async def test_teardown_leaves_the_node_as_it_was(
     await network.teardown()
     await network.aclose()
     assert (devices(), run("nft", "list", "tables")) == ({"lo"}, "")
+
+
+def add_other_network(address: str) -> None:
+    run("ip", "link", "add", "other0", "up", "type", "bridge")
+    run("ip", "address", "add", address, "dev", "other0")
+
+
+async def test_the_network_is_not_ready_while_another_device_has_its_route(
+    make_network: Callable[[], BridgeNetwork], make_pod: Callable[[], Pod], devices: Callable[[], set[str]]
+) -> None:
+    add_other_network("10.250.1.1/24")
+    pod = make_pod()
+    async with aclosing(make_network()) as network:
+        await network.setup()
+        assert " dev other0 " in run("ip", "route", "get", "10.250.1.2")
+        is_ready, _, message = network.ready()
+        assert not is_ready and "10.250.1.0/24 to the device other0" in message
+        with pytest.raises(DeviceConflict, match="other0"):
+            await network.attach(pod.sandbox_id, pod.netns, POD)
+        assert device_of(pod.sandbox_id) not in devices()
+
+        run("ip", "link", "del", "other0")
+        attachment = await network.attach(pod.sandbox_id, pod.netns, POD)
+        assert network.ready() == (True, "", "")
+        with listener(pod, 80) as server:
+            assert connect(socket.socket(), attachment.ips[0], 80, server) == "10.250.1.1"
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "route prepend 10.250.1.0/24 dev other0",
+        "route replace 10.250.1.0/24 via 192.0.2.9",
+        "route append 10.250.1.0/24 dev other0",
+        "route add 10.250.1.0/24 dev other0 metric 100",
+        "route add 10.250.0.0/16 dev other0",
+        "route add 10.250.1.200/32 dev other0",
+    ],
+)
+async def test_readiness_follows_the_route_that_the_kernel_chooses(network: BridgeNetwork, change: str) -> None:
+    add_other_network("192.0.2.1/24")
+    run("ip", *change.split())
+    await network.repair()
+    assert network.ready()[0] is (" dev ktest0 " in run("ip", "route", "get", "10.250.1.2"))
+    run("ip", "link", "del", "other0")
+    await network.repair()
+    assert network.ready() == (True, "", "")
 
 
 async def test_a_foreign_device_of_the_bridges_name_is_refused_until_it_is_gone(

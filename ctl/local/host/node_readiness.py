@@ -1,0 +1,72 @@
+"""Waits until a node of this host is Ready, or says why it is not."""
+
+from contextlib import aclosing
+from ipaddress import IPv4Network
+from typing import TYPE_CHECKING
+
+from ctl.local.host.converge import HEALTH_DEADLINE_S
+from ctl.local.host.processes import find, log_tail
+from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
+from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.components import kubelet
+from ctl.local.state.errors import LocalClusterError
+from ctl.local.state.nodes import Node
+
+if TYPE_CHECKING:
+    from control.client import Client
+    from protos.k8s import core_v1_pb2 as core
+
+
+async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, since_s: int) -> None:
+    """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
+
+    Raises LocalClusterError after the deadline, or at once for a route conflict, which waiting does not resolve.
+    """
+    from control.client import errors
+
+    try:
+        agent = kubelet(cluster, node)
+        ready = _until_ready(client, node, since_s)
+        with waiting_for(f"node {node.name} to become Ready", cluster.layout.log(node.kubelet)):
+            await wait_adjusted_for_load(ready, lambda: find(agent, cluster.layout), HEALTH_DEADLINE_S)
+    except (TimeoutError, errors.ApiError) as err:
+        reason = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
+        log = cluster.layout.log(node.kubelet)
+        tail = "".join(f"\n  | {line}" for line in log_tail(log))
+        raise LocalClusterError(f"node {node.name} is not Ready{reason}; the last lines of {log}:{tail}") from err
+
+
+async def _until_ready(client: "Client", node: Node, since_s: int) -> None:
+    while not await _watch_until_ready(client, node, since_s):
+        pass
+
+
+async def _watch_until_ready(client: "Client", node: Node, since_s: int) -> bool:
+    """Watch the node until it is Ready. Returns False if the server closes the watch first."""
+    from protos.k8s import core_v1_pb2 as core
+
+    async with aclosing(client.watch(core.Node, field_selector=f"metadata.name={node.name}")) as events:
+        async for event in events:
+            if event.type in ("ADDED", "MODIFIED"):
+                if _is_ready(event.object, since_s):
+                    return True
+                _check_route(event.object, node.bridge)
+    return False
+
+
+def _is_ready(node: "core.Node", since_s: int) -> bool:
+    return any(
+        condition.type == "Ready" and condition.status == "True" and condition.lastHeartbeatTime.seconds >= since_s
+        for condition in node.status.conditions
+    )
+
+
+def _check_route(node: "core.Node", bridge: str) -> None:
+    """Raise LocalClusterError if the node reports a route conflict that still exists. Its status may be outdated."""
+    for condition in node.status.conditions:
+        if node.spec.podCIDR and node.spec.podCIDR in condition.message:
+            from cri_runtime.network.node import route_conflict
+
+            conflict = route_conflict(bridge, IPv4Network(node.spec.podCIDR))
+            if conflict and conflict in condition.message:
+                raise LocalClusterError(f"node {node.metadata.name} is not Ready: {conflict}")
