@@ -16,7 +16,7 @@ from e2e import test_dev
 from e2e.test_dev import TIMEOUT_S, Directory, Host
 from support import gateway_api
 from support.envtest import write_certificate
-from support.manual_pages import Shell, check_page
+from support.manual_pages import Shell, check_page, write_files
 from support.programs import require
 from support.rootless_host import PROJECT
 from support.waiting import until
@@ -296,6 +296,7 @@ def test_the_fixture_runs_a_suite_on_that_version(home: Home, flag: str) -> None
 
 @pytest.mark.long
 def test_a_copy_of_a_test_cluster_has_its_version_and_its_volume(home: Home) -> None:
+    write_files(PROJECT / "docs/guides/storage.md", home.path)  # make test-long omits the test of that guide
     home.save("prepare.sh", 'ctl apply -f db.yaml && ctl rollout status statefulset/db && ctl exec db-0 -- "$@"')
     write, read = "open('/data/cargo', 'w').write('timber')", "print(open('/data/cargo').read())"
     home.sh(f'ctl test-cluster --kubernetes {home.programs} --save saved -- sh prepare.sh python3 -c "{write}"')

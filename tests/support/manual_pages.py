@@ -72,11 +72,16 @@ class Shell:
         return [(int(code), text) for text, code in zip(texts, parts[1::2], strict=False)]
 
 
+def write_files(page: Path, directory: Path) -> None:
+    """Save the files that a page shows."""
+    for content, name in FILE.findall(page.read_text()):
+        (directory / name).write_text(content)
+
+
 def check_page(shell: Shell, page: Path, records: bool = False) -> None:
     """Run the commands of a page, and compare their output with the page, or write it there if ``records`` is set."""
     text = page.read_text()
-    for content, name in FILE.findall(text):
-        (shell.directory / name).write_text(content)
+    write_files(page, shell.directory)
     expected = steps(text)
     results = shell.run([step.command for step in expected])
     assert len(results) == len(expected) > 0, results
