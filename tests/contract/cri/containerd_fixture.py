@@ -240,8 +240,9 @@ def standard_library() -> tuple[Path, dict[str, Path]]:
     """The host's python3 at its real path, with the files it needs to start and open sockets, which it locates relative
     to that path.
     """
+    # Python prints a warning without the directory lib-dynload. On Debian, only mmap of these modules is in it.
     script = (
-        "import encodings.idna, collections.abc, os, socket, sys; print(os.path.realpath(sys._base_executable)); "
+        "import encodings.idna, collections.abc, mmap, os, socket, sys; print(os.path.realpath(sys._base_executable)); "
         "print(*(m.__file__ for m in sys.modules.values() if getattr(m, '__file__', None)), sep='\\n')"
     )
     listed = subprocess.run(["python3", "-c", script], stdout=subprocess.PIPE, text=True, check=True)

@@ -43,6 +43,7 @@ KNARR_ONLY: dict[str, tuple[str, ...]] = {
     "containerd lets users do that since 2.0": ("test_users_may_open_low_ports_and_ping",),
     "its WebSocket has no half-close, and it does not replay output from before an attach": (
         "test_stdin_eof_reaches_the_container",
+        "test_the_end_of_its_input_detaches_a_client_if_stdin_stays_open",
         "test_the_stdin_once_client_gets_the_earlier_output",
         "test_a_client_that_attaches_before_the_start_gets_every_byte",
         "test_a_client_that_attaches_to_a_terminal_before_the_start_sees_its_first_output",

@@ -46,6 +46,23 @@ IMAGES = {
 """The arguments of ``ctl image from-host`` for each image ``sample/NAME``. All have busybox, too."""
 
 
+def plugin_directories(base: Path) -> list[str]:
+    """Where docker finds its plugins.
+
+    conda-forge's buildx reports version 0.0.0, which Compose refuses, so a wrapper reports that of its package.
+    """
+    if not (plugins := os.environ.get("KNARR_TEST_PLUGINS")):
+        return []
+    for package in Path(plugins).parent.glob("conda-meta/docker-buildx-*.json"):
+        buildx, version = shlex.quote(f"{plugins}/docker-buildx"), json.loads(package.read_text())["version"]
+        (wrapper := base / "docker-buildx").write_text(
+            f'#!/bin/sh\n[ "$1" = docker-cli-plugin-metadata ] || exec {buildx} "$@"\n'
+            f'{buildx} "$@" | sed s/0.0.0+unknown/{version}/\n'
+        )
+        wrapper.chmod(0o755)
+    return [str(base), plugins]
+
+
 class Shell:
     """Runs commands in a project's directory, with ``compose`` standing for ``program``."""
 
@@ -55,8 +72,7 @@ class Shell:
         for path, text in zip(parts[1::2], parts[2::2], strict=True):
             (self.directory / path).parent.mkdir(parents=True, exist_ok=True)
             (self.directory / path).write_text(text)
-        plugins = os.environ.get("KNARR_TEST_PLUGINS")
-        (base / "config.json").write_text(json.dumps({"cliPluginsExtraDirs": [plugins] if plugins else []}))
+        (base / "config.json").write_text(json.dumps({"cliPluginsExtraDirs": plugin_directories(base)}))
         self.environment = {**os.environ, "DOCKER_HOST": host, "DOCKER_CONFIG": str(base)}
         self.program = program
 
