@@ -28,8 +28,12 @@ pytestmark = [
 ]
 
 TIMEOUT_S = 120
-INTERRUPTED_CONNECT = re.compile(r"ctl/main.py:\d+: ResourceWarning: unclosed <(ssl|socket).*\n.*\nResourceWarning: En")
-"""Ctrl-C can arrive before a new socket has an owner, as in a TLS handshake. It is then closed with the traceback."""
+INTERRUPTED_OPEN = re.compile(
+    r"(ctl/main.py:\d+: ResourceWarning: unclosed <(ssl|socket).*\n"
+    r"|ResourceWarning: unclosed .*\n +(with |return io.open))"
+    r".*\nResourceWarning: En"
+)
+"""Ctrl-C can arrive before a new socket or file has an owner: in a TLS handshake, or before ``with`` has taken it."""
 SERVER = """
 import http.server, os, signal, sys
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
@@ -87,7 +91,7 @@ class Directory:
             yield output
             output.process.send_signal(signal.SIGINT)
             assert output.process.wait(120) == 130
-            printed = INTERRUPTED_CONNECT.sub("", output.path.read_text(), count=1)
+            printed = INTERRUPTED_OPEN.sub("", output.path.read_text(), count=1)
             assert not re.findall(".*(?:Traceback|ResourceWarning).*", printed)
         finally:
             output.process.kill()

@@ -144,6 +144,10 @@ def _normalize(value: Any) -> Any:
             return {condition["type"]: _normalize(condition) for condition in value}
         return sorted(map(_normalize, value), key=repr)
     if isinstance(value, dict):
+        if value.get("reason") in ("NewReplicaSetCreated", "FoundNewReplicaSet"):
+            # A stuck rollout keeps this reason if the controller sees all new pods at once, which depends on timing.
+            name = value["message"].split()[-1]
+            value = value | {"reason": "ReplicaSetUpdated", "message": f"ReplicaSet {name} is progressing."}
         return {key: _normalize(value[key]) for key in sorted(value) if key not in COUNTERS and value[key] is not None}
     return value
 
