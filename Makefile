@@ -93,12 +93,13 @@ bench: $(VENV)/tests judges
 	$(BIN)/python -m tests.bench
 
 protos: $(VENV)/knarr
-	$(BIN)/python protos/generate.py
+	$(BIN)/python -m knarr.protos.generate
 
 clean:
 	rm -rf $(VENV) .cache build dist *.egg-info
 	find $(PACKAGES) -name '*_pb2*.py*' -delete
 	rm -f protos/*.tsv
+	find knarr -maxdepth 1 -type l -delete
 	find . -name __pycache__ -prune -exec rm -rf {} +
 
 # The reference programs that the tests compare with.
@@ -120,7 +121,7 @@ install = rm -f $@; { $(BIN)/pip install --disable-pip-version-check --editable 
 	-e 's/^Installing collected packages.*/  unpacking and compiling the packages/p'; test -e $@
 
 # The environment with knarr in it, editable; reinstalled when its inputs change.
-$(VENV)/knarr: pyproject.toml protos/generate.py $(PROTOS) | $(BIN)/pip
+$(VENV)/knarr: pyproject.toml tools/build_py.py protos/generate.py $(PROTOS) | $(BIN)/pip
 	@echo 'Installing knarr and its dependencies in $(VENV), which takes about a minute'
 	@$(call install,.)
 

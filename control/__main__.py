@@ -1,6 +1,6 @@
-"""``python -m control COMPONENT``: run one component, such as the apiserver, in a process of its own.
+"""``python -m knarr.control COMPONENT``: run one component, such as the apiserver, in a process of its own.
 
-``python -m control scheduler FLAGS + controllers FLAGS`` runs several in one process, which starts faster.
+``python -m knarr.control scheduler FLAGS + controllers FLAGS`` runs several in one process, which starts faster.
 """
 
 import argparse
@@ -10,11 +10,8 @@ import importlib
 import socket
 import sys
 from itertools import groupby
-from pathlib import Path
-from runpy import run_path
 
-if __name__ == "__main__":  # first, because another package of the same name may shadow an import below
-    run_path(str(Path(__file__).parents[1] / "knarr/installation/shadowing.py"))["check"]("protos", "raftstore")
+if __name__ == "__main__":  # before the imports below
     gc.disable()  # imports create no garbage, and the collections would take a tenth of the start time
 
 from knarr.installation.portable import exit_unless_linux
@@ -60,7 +57,7 @@ async def _serve_when_reachable(args: argparse.Namespace) -> None:
 
 
 def _parse(arguments: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m control", description="knarr's control plane and node agent")
+    parser = argparse.ArgumentParser(prog="python -m knarr.control", description="knarr's control plane and node agent")
     commands = parser.add_subparsers(dest="component", required=True, metavar="COMPONENT")
     selected = next((word for word in arguments if word in COMPONENTS), None)
     if selected == "kubelet":
@@ -68,7 +65,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     for name, summary in COMPONENTS.items():
         command = commands.add_parser(name, help=summary, description=f"{name}: {summary}")
         if name == selected:
-            module = importlib.import_module(f"control.{name}.main")
+            module = importlib.import_module(f"knarr.control.{name}.main")
             module.add_arguments(command)
             add_flags(command)
             command.set_defaults(serve=module.serve)

@@ -12,11 +12,11 @@ from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanage
 from typing import TYPE_CHECKING, Any, Protocol
 
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.protos.knarr import stream_pb2 as pb
 from knarr.streams.channels import STDOUT
 from knarr.streams.client import PROTOCOLS, CommandClient, ForwardFailed, PortForwardClient
 from knarr.streams.status import exit_code_of
 from knarr.streams.transport import flush, in_background
-from protos.knarr import stream_pb2 as pb
 
 if TYPE_CHECKING:
     import aiohttp

@@ -10,13 +10,13 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 from typing import Any
 
-from control.relay import StreamFailed, exit_of
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.control.relay import StreamFailed, exit_of
+from knarr.protos.knarr import stream_pb2 as pb
 from knarr.streams.client import unverified_tls
 from knarr.streams.spdy.codec import Data, GoAway, Reset
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from knarr.streams.spdy.link import SpdyLink
-from protos.knarr import stream_pb2 as pb
 
 COMMAND, FORWARD = "v4.channel.k8s.io", "portforward.k8s.io"
 FRAME_BYTES = 32 << 10

@@ -1,1 +1,6 @@
 """The node runtime: pods, containers and images behind the Container Runtime Interface (CRI v1)."""
+
+if __name__ == "cri_runtime":  # in a checkout, this directory is also the stand-in for its top-level name
+    from knarr.installation.aliases import resolve
+
+    resolve(__name__)

@@ -1,22 +1,20 @@
-"""``python -m cri_runtime``: the container runtime of a node."""
+"""``python -m knarr.cri_runtime``: the container runtime of a node."""
 
 import argparse
 import gc
 import os
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
-from runpy import run_path
 
-if __name__ == "__main__":  # before the imports: another installed package may shadow "protos"
-    run_path(str(Path(__file__).parents[1] / "knarr/installation/shadowing.py"))["check"]("protos")
+if __name__ == "__main__":  # the imports below need Linux
     from knarr.installation.portable import exit_unless_linux
 
     exit_unless_linux("the container runtime")
 
-from cri_runtime.daemon import Config, check_platform, serve
-from cri_runtime.network.bridge import CLUSTER_CIDRS
-from cri_runtime.pod.cdi import DIRECTORIES
-from cri_runtime.teardown import teardown
+from knarr.cri_runtime.daemon import Config, check_platform, serve
+from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
+from knarr.cri_runtime.pod.cdi import DIRECTORIES
+from knarr.cri_runtime.teardown import teardown
 from knarr.formats.units import parse_size
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
 
@@ -24,7 +22,7 @@ from knarr.rpc.serving import add_flags, configure_logging, require_root, run
 def parser() -> argparse.ArgumentParser:
     """The parser for the daemon's flags."""
     flags = argparse.ArgumentParser(
-        prog="python -m cri_runtime",
+        prog="python -m knarr.cri_runtime",
         description="A container runtime that serves CRI v1 and knarr's image service on one Unix socket.",
     )
     flags.add_argument("--root", type=Path, required=True, metavar="DIR", help="directory for images and containers")
@@ -163,7 +161,7 @@ def main() -> None:
         flags.error("--host-netns needs --node-name, and a --node-ip in --pod-cidr other than its first address")
     if not args.host_netns and (args.node_ip or args.node_name):
         flags.error("--node-ip and --node-name need --host-netns")
-    require_root("cri_runtime")
+    require_root("knarr.cri_runtime")
     check_platform()
     configure_logging("cri_runtime", args.log_format, args.log_level)
     os.umask(0o022)  # containers' users must be able to read their files; private files get a mode of their own

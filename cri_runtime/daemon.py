@@ -18,44 +18,44 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from cri_runtime import engine
-from cri_runtime.build.cache_limit import DEFAULT_BYTES
-from cri_runtime.build.pod_runner import PodRunner
-from cri_runtime.cgroups import detect
-from cri_runtime.cgroups.emulated import EmulatedCgroups
-from cri_runtime.engine import sockets
-from cri_runtime.network import BridgeNetwork, CNINetwork
-from cri_runtime.network.assigned_cidr import AssignedNetwork
-from cri_runtime.network.bridge import CLUSTER_CIDRS
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import HostNetwork, Network
-from cri_runtime.nri.plugins import Plugins
-from cri_runtime.pod.cdi import DIRECTORIES
-from cri_runtime.pod.containers import Containers
-from cri_runtime.pod.engine_activation import EngineActivator
-from cri_runtime.pod.execs import Execs
-from cri_runtime.pod.layer_usage import LayerUsage
-from cri_runtime.pod.records import Records
-from cri_runtime.pod.recovery import recover
-from cri_runtime.pod.resources import update_resources
-from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.shim_client import Zygote
-from cri_runtime.pod.state import RuntimeState
-from cri_runtime.pod.stats import Stats
-from cri_runtime.service.images import IMAGE_SERVICES, add_image_services, open_images
-from cri_runtime.service.metrics import RuntimeMetrics
-from cri_runtime.service.pods import PodsService
-from cri_runtime.service.runtime import Components, RuntimeService
-from cri_runtime.service.streaming import StreamingServer
 from knarr.concurrency.tasks import in_thread, start_task
+from knarr.cri_runtime import engine
+from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES
+from knarr.cri_runtime.build.pod_runner import PodRunner
+from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.cgroups.emulated import EmulatedCgroups
+from knarr.cri_runtime.engine import sockets
+from knarr.cri_runtime.network import BridgeNetwork, CNINetwork
+from knarr.cri_runtime.network.assigned_cidr import AssignedNetwork
+from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.network.types import HostNetwork, Network
+from knarr.cri_runtime.nri.plugins import Plugins
+from knarr.cri_runtime.pod.cdi import DIRECTORIES
+from knarr.cri_runtime.pod.containers import Containers
+from knarr.cri_runtime.pod.engine_activation import EngineActivator
+from knarr.cri_runtime.pod.execs import Execs
+from knarr.cri_runtime.pod.layer_usage import LayerUsage
+from knarr.cri_runtime.pod.records import Records
+from knarr.cri_runtime.pod.recovery import recover
+from knarr.cri_runtime.pod.resources import update_resources
+from knarr.cri_runtime.pod.sandboxes import Sandboxes
+from knarr.cri_runtime.pod.shim_client import Zygote
+from knarr.cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.pod.stats import Stats
+from knarr.cri_runtime.service.images import IMAGE_SERVICES, add_image_services, open_images
+from knarr.cri_runtime.service.metrics import RuntimeMetrics
+from knarr.cri_runtime.service.pods import PodsService
+from knarr.cri_runtime.service.runtime import Components, RuntimeService
+from knarr.cri_runtime.service.streaming import StreamingServer
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import make_top
+from knarr.protos.cri import runtime_pb2_grpc
+from knarr.protos.knarr import pods_pb2_grpc
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import running
 from knarr.storage.disk_reserve import fill_reserve, make_room
 from knarr.storage.files import make_directory
-from protos.cri import runtime_pb2_grpc
-from protos.knarr import pods_pb2_grpc
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +67,7 @@ RESERVE_S = 15
 
 @dataclass(frozen=True)
 class Config:
-    """The daemon's settings; the flags of ``python -m cri_runtime``."""
+    """The daemon's settings; the flags of ``python -m knarr.cri_runtime``."""
 
     root: Path
     state: Path

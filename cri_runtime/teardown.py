@@ -1,4 +1,4 @@
-"""``python -m cri_runtime --teardown``: removes everything that the daemon and its pods keep in the kernel.
+"""``python -m knarr.cri_runtime --teardown``: removes everything that the daemon and its pods keep in the kernel.
 
 Use it to retire a node, when the daemon is stopped or was killed. It first stops the remaining pods, with the same
 recovery as at any start. Then it removes cgroups, bridges, packet filter tables, forwarding settings and mounts. Images
@@ -11,19 +11,19 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import NoReturn
 
-from cri_runtime.build.pod_runner import PodRunner
-from cri_runtime.cgroups import detect
-from cri_runtime.daemon import Config, lock_root, make_network, prepare
-from cri_runtime.images.errors import ImageNotFound
-from cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
-from cri_runtime.network.types import Network
-from cri_runtime.pod.containers import Containers
-from cri_runtime.pod.extensions import is_restartable
-from cri_runtime.pod.records import Records
-from cri_runtime.pod.recovery import recover
-from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.shim_client import Zygote
-from cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.build.pod_runner import PodRunner
+from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.daemon import Config, lock_root, make_network, prepare
+from knarr.cri_runtime.images.errors import ImageNotFound
+from knarr.cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
+from knarr.cri_runtime.network.types import Network
+from knarr.cri_runtime.pod.containers import Containers
+from knarr.cri_runtime.pod.extensions import is_restartable
+from knarr.cri_runtime.pod.records import Records
+from knarr.cri_runtime.pod.recovery import recover
+from knarr.cri_runtime.pod.sandboxes import Sandboxes
+from knarr.cri_runtime.pod.shim_client import Zygote
+from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.linux import procfs
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 
 class NoImages:
-    """An image store without images: a teardown starts no containers. See :class:`cri_runtime.pod.state.Images`."""
+    """An image store without images: a teardown starts no containers. See ``cri_runtime.pod.state.Images``."""
 
     def get(self, reference: str, removed: bool = False) -> NoReturn:
         """Raises ImageNotFound."""

@@ -8,4 +8,9 @@ if sys.version_info < (3, 11):  # noqa: UP036 - the package metadata does not st
         "error: knarr needs Python 3.11 or newer, this is %d.%d (%s)" % (*sys.version_info[:2], sys.executable)  # noqa: UP031
     )
 
-gc.set_threshold(100_000)  # startup creates no garbage, but collection took a tenth of its time
+if __name__ == "ctl":  # in a checkout, this directory is also the stand-in for its top-level name
+    from knarr.installation.aliases import resolve
+
+    resolve(__name__)
+else:
+    gc.set_threshold(100_000)  # startup creates no garbage, but collection took a tenth of its time

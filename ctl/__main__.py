@@ -1,5 +1,5 @@
-"""``python -m ctl`` is ``ctl``."""
+"""``python -m knarr.ctl`` is ``ctl``."""
 
-from ctl.main import main
+from knarr.ctl.main import main
 
 main()

@@ -6,16 +6,16 @@ completion, and ``:nospace`` means that the word is incomplete.
 
 from __future__ import annotations
 
-from ctl.client.context import Context
-from ctl.completion.candidates import find_candidates
-from ctl.completion.cursor import Cursor, locate_cursor, split
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.completion.candidates import find_candidates
+from knarr.ctl.completion.cursor import Cursor, locate_cursor, split
+from knarr.ctl.lib.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ctl.completion.cursor import Candidate
+    from knarr.ctl.completion.cursor import Candidate
 
 
 @cli.command("__complete")
@@ -24,7 +24,7 @@ def complete(
 ) -> None:
     """Print completions for ``line``, which ends at the cursor. ``breaks`` are the characters at which bash splits
     words."""
-    from ctl.main import ROOT, SECTIONS
+    from knarr.ctl.main import ROOT, SECTIONS
 
     cursor = locate_cursor(ROOT, split(line)[1:] or [""])
     cli.echo(render(find_candidates(cursor, SECTIONS), cursor, shell, breaks), nl=False)

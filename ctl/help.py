@@ -2,15 +2,15 @@
 
 from collections.abc import Sequence
 
-from ctl.client.context import Context
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing import cli
 
 
 @cli.command("help")
 def help_(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metavar="[COMMAND...]")) -> None:
     """Show the help of a command: 'ctl help get', 'ctl help create secret tls'."""
-    from ctl.lib.parsing.parser import read
-    from ctl.main import ROOT
+    from knarr.ctl.lib.parsing.parser import read
+    from knarr.ctl.main import ROOT
 
     read(ROOT, [*words, "--help"], Context)
 
@@ -18,7 +18,7 @@ def help_(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metava
 @cli.command()
 def options(context: Context) -> None:
     """Show the options that all commands accept."""
-    from ctl.lib.parsing.helptext import global_options
-    from ctl.main import ROOT
+    from knarr.ctl.lib.parsing.helptext import global_options
+    from knarr.ctl.main import ROOT
 
     cli.echo(f"The following options can be passed to any command:\n\n{global_options(ROOT)}", nl=False)

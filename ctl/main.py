@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import sys
 
-from ctl.client import warm
-from ctl.client.context import Context
-from ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
-from ctl.lib.parsing.parser import HelpRequested, UsageError, read
+from knarr.ctl.client import warm
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
+from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,99 +21,105 @@ if TYPE_CHECKING:
 
 SECTIONS = {
     "Start": {
-        "up": ("ctl.admin.up:up", "Start the cluster, or any of its components that are stopped"),
-        "ui": ("ctl.ui.command:ui", "Open the web UI, or show a cluster overview in the terminal"),
-        "why": ("ctl.verbs.insight.why:why", "Explain the state of an object, or why a request is denied"),
-        "down": ("ctl.admin.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
+        "up": ("knarr.ctl.admin.up:up", "Start the cluster, or any of its components that are stopped"),
+        "ui": ("knarr.ctl.ui.command:ui", "Open the web UI, or show a cluster overview in the terminal"),
+        "why": ("knarr.ctl.verbs.insight.why:why", "Explain the state of an object, or why a request is denied"),
+        "down": ("knarr.ctl.admin.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
     },
     "Develop and test": {
-        "dev": ("ctl.dev.command:dev", "Build and deploy an app, and update it when you save a file"),
-        "url": ("ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
-        "test-cluster": ("ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
+        "dev": ("knarr.ctl.dev.command:dev", "Build and deploy an app, and update it when you save a file"),
+        "url": ("knarr.ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
+        "test-cluster": ("knarr.ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
     },
     "Docker": {
-        "compose": ("ctl.compose.group:compose", "Run the services of a compose.yaml, or convert them"),
-        "container": ("ctl.container:container", "Run containers on this node, with docker's commands"),
-        "image": ("ctl.image:image", "Build, pull, push and inspect images"),
+        "compose": ("knarr.ctl.compose.group:compose", "Run the services of a compose.yaml, or convert them"),
+        "container": ("knarr.ctl.container:container", "Run containers on this node, with docker's commands"),
+        "image": ("knarr.ctl.image:image", "Build, pull, push and inspect images"),
     },
     "kubectl: resources": {
-        "apply": ("ctl.verbs.fastpath.apply:apply", "Apply a configuration to a resource by file name"),
-        "get": ("ctl.verbs.fastpath.get:get", "Display one or many resources"),
-        "logs": ("ctl.verbs.fastpath.logs:logs", "Print the logs of a container"),
-        "describe": ("ctl.verbs.fastpath.describe:describe", "Show details of resources, with their events"),
-        "create": ("ctl.verbs.create:create", "Create a resource from a file or from flags"),
-        "delete": ("ctl.verbs.fastpath.delete:delete", "Delete resources by file names, names or label selector"),
-        "edit": ("ctl.verbs.modify.edit:edit", "Edit a resource in an editor"),
-        "patch": ("ctl.verbs.modify.patch:patch", "Update fields of a resource"),
-        "replace": ("ctl.verbs.manifests.replace:replace", "Replace a resource by file name"),
-        "label": ("ctl.verbs.modify.label:label", "Update the labels of a resource"),
-        "annotate": ("ctl.verbs.modify.label:annotate", "Update the annotations of a resource"),
-        "diff": ("ctl.verbs.manifests.diff:diff", "Show what 'apply' would change, or what has changed"),
-        "kustomize": ("ctl.verbs.manifests.kustomize:kustomize", "Build a kustomization from a directory"),
-        "wait": ("ctl.verbs.read.wait:wait", "Wait for a condition, a field's value, or a deletion"),
-        "events": ("ctl.verbs.read.events:events", "List events"),
-        "explain": ("ctl.verbs.read.explain:explain", "Show the documentation of a resource's fields"),
+        "apply": ("knarr.ctl.verbs.fastpath.apply:apply", "Apply a configuration to a resource by file name"),
+        "get": ("knarr.ctl.verbs.fastpath.get:get", "Display one or many resources"),
+        "logs": ("knarr.ctl.verbs.fastpath.logs:logs", "Print the logs of a container"),
+        "describe": ("knarr.ctl.verbs.fastpath.describe:describe", "Show details of resources, with their events"),
+        "create": ("knarr.ctl.verbs.create:create", "Create a resource from a file or from flags"),
+        "delete": ("knarr.ctl.verbs.fastpath.delete:delete", "Delete resources by file names, names or label selector"),
+        "edit": ("knarr.ctl.verbs.modify.edit:edit", "Edit a resource in an editor"),
+        "patch": ("knarr.ctl.verbs.modify.patch:patch", "Update fields of a resource"),
+        "replace": ("knarr.ctl.verbs.manifests.replace:replace", "Replace a resource by file name"),
+        "label": ("knarr.ctl.verbs.modify.label:label", "Update the labels of a resource"),
+        "annotate": ("knarr.ctl.verbs.modify.label:annotate", "Update the annotations of a resource"),
+        "diff": ("knarr.ctl.verbs.manifests.diff:diff", "Show what 'apply' would change, or what has changed"),
+        "kustomize": ("knarr.ctl.verbs.manifests.kustomize:kustomize", "Build a kustomization from a directory"),
+        "wait": ("knarr.ctl.verbs.read.wait:wait", "Wait for a condition, a field's value, or a deletion"),
+        "events": ("knarr.ctl.verbs.read.events:events", "List events"),
+        "explain": ("knarr.ctl.verbs.read.explain:explain", "Show the documentation of a resource's fields"),
     },
     "kubectl: workloads": {
-        "run": ("ctl.verbs.workloads.run:run", "Run an image, as replicated pods or as one pod"),
-        "expose": ("ctl.verbs.workloads.expose:expose", "Expose a controller, pod or service as a new service"),
-        "scale": ("ctl.verbs.workloads.scale:scale", "Set the number of replicas of a workload"),
-        "autoscale": ("ctl.verbs.workloads.autoscale:autoscale", "Scale a workload automatically by resource usage"),
-        "set": ("ctl.verbs.modify.set:set_", "Update the images, environment or resources of a workload"),
-        "rollout": ("ctl.verbs.workloads.rollout:rollout", "Manage the rollout of a workload"),
-        "exec": ("ctl.verbs.containers.exec:exec_", "Execute a command in a container"),
-        "attach": ("ctl.verbs.containers.attach:attach", "Attach to a running container"),
-        "cp": ("ctl.verbs.containers.cp:cp", "Copy files to and from containers"),
-        "port-forward": ("ctl.verbs.containers.port_forward:port_forward", "Forward local ports to a pod"),
-        "debug": ("ctl.verbs.containers.debug:debug", "Add a debugging container to a pod, or debug a node"),
-        "top": ("ctl.verbs.read.top:top", "Display CPU and memory usage"),
+        "run": ("knarr.ctl.verbs.workloads.run:run", "Run an image, as replicated pods or as one pod"),
+        "expose": ("knarr.ctl.verbs.workloads.expose:expose", "Expose a controller, pod or service as a new service"),
+        "scale": ("knarr.ctl.verbs.workloads.scale:scale", "Set the number of replicas of a workload"),
+        "autoscale": (
+            "knarr.ctl.verbs.workloads.autoscale:autoscale",
+            "Scale a workload automatically by resource usage",
+        ),
+        "set": ("knarr.ctl.verbs.modify.set:set_", "Update the images, environment or resources of a workload"),
+        "rollout": ("knarr.ctl.verbs.workloads.rollout:rollout", "Manage the rollout of a workload"),
+        "exec": ("knarr.ctl.verbs.containers.exec:exec_", "Execute a command in a container"),
+        "attach": ("knarr.ctl.verbs.containers.attach:attach", "Attach to a running container"),
+        "cp": ("knarr.ctl.verbs.containers.cp:cp", "Copy files to and from containers"),
+        "port-forward": ("knarr.ctl.verbs.containers.port_forward:port_forward", "Forward local ports to a pod"),
+        "debug": ("knarr.ctl.verbs.containers.debug:debug", "Add a debugging container to a pod, or debug a node"),
+        "top": ("knarr.ctl.verbs.read.top:top", "Display CPU and memory usage"),
     },
     "kubectl: nodes and access": {
-        "cordon": ("ctl.verbs.nodes.cordon:cordon", "Mark a node as unschedulable"),
-        "uncordon": ("ctl.verbs.nodes.cordon:uncordon", "Mark a node as schedulable"),
-        "drain": ("ctl.verbs.nodes.drain:drain", "Drain a node for maintenance"),
-        "taint": ("ctl.verbs.nodes.taint:taint", "Update the taints of nodes"),
-        "config": ("ctl.verbs.access.config:config", "Change the cluster, user and namespace that commands use"),
-        "auth": ("ctl.verbs.access.auth:auth", "Show your identity and permissions"),
-        "certificate": ("ctl.verbs.access.certificate:certificate", "Approve or deny certificate signing requests"),
-        "cluster-info": ("ctl.verbs.cluster_info:cluster_info", "Show the addresses of the cluster"),
-        "api-resources": ("ctl.verbs.read.api_resources:api_resources", "List the API resources of the server"),
-        "api-versions": ("ctl.verbs.read.api_resources:api_versions", "List the API versions of the server"),
-        "plugin": ("ctl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
+        "cordon": ("knarr.ctl.verbs.nodes.cordon:cordon", "Mark a node as unschedulable"),
+        "uncordon": ("knarr.ctl.verbs.nodes.cordon:uncordon", "Mark a node as schedulable"),
+        "drain": ("knarr.ctl.verbs.nodes.drain:drain", "Drain a node for maintenance"),
+        "taint": ("knarr.ctl.verbs.nodes.taint:taint", "Update the taints of nodes"),
+        "config": ("knarr.ctl.verbs.access.config:config", "Change the cluster, user and namespace that commands use"),
+        "auth": ("knarr.ctl.verbs.access.auth:auth", "Show your identity and permissions"),
+        "certificate": (
+            "knarr.ctl.verbs.access.certificate:certificate",
+            "Approve or deny certificate signing requests",
+        ),
+        "cluster-info": ("knarr.ctl.verbs.cluster_info:cluster_info", "Show the addresses of the cluster"),
+        "api-resources": ("knarr.ctl.verbs.read.api_resources:api_resources", "List the API resources of the server"),
+        "api-versions": ("knarr.ctl.verbs.read.api_resources:api_versions", "List the API versions of the server"),
+        "plugin": ("knarr.ctl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
     },
     "Diagnose": {
-        "status": ("ctl.admin.status:status", "Show the health, uptime and memory of all components"),
-        "doctor": ("ctl.admin.doctor:doctor", "Check whether this host can run a cluster"),
-        "tree": ("ctl.verbs.insight.tree:tree", "Show what an object owns, or the path of a request to a pod"),
-        "trace": ("ctl.verbs.insight.trace:trace", "Show a timeline of what all components did for a pod"),
-        "history": ("ctl.verbs.insight.history:history", "Show who changed what, and when"),
-        "undo": ("ctl.verbs.insight.undo:undo", "Revert the last change"),
-        "metrics": ("ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
-        "enter": ("ctl.admin.enter:enter", "Run a command in the network of a rootless cluster"),
-        "cri": ("ctl.cri.commands:cri", "Inspect and control the runtime, with crictl's commands"),
-        "store": ("ctl.admin.store:store", "Read and write the etcd store"),
+        "status": ("knarr.ctl.admin.status:status", "Show the health, uptime and memory of all components"),
+        "doctor": ("knarr.ctl.admin.doctor:doctor", "Check whether this host can run a cluster"),
+        "tree": ("knarr.ctl.verbs.insight.tree:tree", "Show what an object owns, or the path of a request to a pod"),
+        "trace": ("knarr.ctl.verbs.insight.trace:trace", "Show a timeline of what all components did for a pod"),
+        "history": ("knarr.ctl.verbs.insight.history:history", "Show who changed what, and when"),
+        "undo": ("knarr.ctl.verbs.insight.undo:undo", "Revert the last change"),
+        "metrics": ("knarr.ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
+        "enter": ("knarr.ctl.admin.enter:enter", "Run a command in the network of a rootless cluster"),
+        "cri": ("knarr.ctl.cri.commands:cri", "Inspect and control the runtime, with crictl's commands"),
+        "store": ("knarr.ctl.admin.store:store", "Read and write the etcd store"),
     },
     "Several hosts": {
-        "token": ("ctl.admin.token:token", "Manage the tokens with which other hosts join the cluster"),
-        "join": ("ctl.admin.join:join", "Join this host to a cluster, as a node or control plane"),
-        "leave": ("ctl.admin.leave:leave", "Remove this host from its cluster"),
-        "recover": ("ctl.admin.recover:recover", "Make this host the only control plane, after a loss or leak"),
-        "lab": ("ctl.lab.commands:lab", "Simulate several hosts, and partition, kill or pause them"),
+        "token": ("knarr.ctl.admin.token:token", "Manage the tokens with which other hosts join the cluster"),
+        "join": ("knarr.ctl.admin.join:join", "Join this host to a cluster, as a node or control plane"),
+        "leave": ("knarr.ctl.admin.leave:leave", "Remove this host from its cluster"),
+        "recover": ("knarr.ctl.admin.recover:recover", "Make this host the only control plane, after a loss or leak"),
+        "lab": ("knarr.ctl.lab.commands:lab", "Simulate several hosts, and partition, kill or pause them"),
     },
     "Learn": {
-        "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a self-healing service"),
-        "learn": ("ctl.verbs.learn:learn", "Check your solutions to the tasks of the lessons"),
-        "example": ("ctl.verbs.example:example", "Print the path of an example that is installed with knarr"),
+        "demo": ("knarr.ctl.demo:demo", "Run the demo, from a Dockerfile to a self-healing service"),
+        "learn": ("knarr.ctl.verbs.learn:learn", "Check your solutions to the tasks of the lessons"),
+        "example": ("knarr.ctl.verbs.example:example", "Print the path of an example that is installed with knarr"),
     },
     "Set up and maintain": {
-        "env": ("ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
-        "envtest": ("ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
-        "completion": ("ctl.client.completion:completion", "Print the shell's completion script"),
-        "backup": ("ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
-        "upgrade": ("ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
-        "version": ("ctl.verbs.version:version", "Print the versions of ctl and of the server"),
-        "options": ("ctl.help:options", "List the options that all commands accept"),
-        "help": ("ctl.help:help_", "Show the help of a command"),
+        "env": ("knarr.ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
+        "envtest": ("knarr.ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
+        "completion": ("knarr.ctl.client.completion:completion", "Print the shell's completion script"),
+        "backup": ("knarr.ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
+        "upgrade": ("knarr.ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
+        "version": ("knarr.ctl.verbs.version:version", "Print the versions of ctl and of the server"),
+        "options": ("knarr.ctl.help:options", "List the options that all commands accept"),
+        "help": ("knarr.ctl.help:help_", "Show the help of a command"),
     },
 }
 """The help text of ``ctl``: below each heading the commands, with their location and a one-line description.
@@ -188,7 +194,7 @@ class _Root(Group):
     def find(self, name: str) -> Command | Group | None:
         """Outside Linux, raises CtlError for ``LINUX_COMMANDS``, whose modules cannot even be imported there."""
         if name in LINUX_COMMANDS and sys.platform != "linux":
-            from ctl.lib.errors import CtlError
+            from knarr.ctl.lib.errors import CtlError
             from knarr.installation.portable import needs_linux
 
             raise CtlError(needs_linux(f"'ctl {name}'"))
@@ -199,7 +205,7 @@ ROOT = _Root(
     "Run Kubernetes and Docker on this host, with or without root.",
     {
         **{name: location for commands in SECTIONS.values() for name, (location, _) in commands.items()},
-        "__complete": "ctl.complete:complete",  # called by the completion scripts
+        "__complete": "knarr.ctl.complete:complete",  # called by the completion scripts
     },
     parameters=FLAGS,
 )
@@ -208,7 +214,7 @@ ROOT = _Root(
 def run(words: Sequence[str]) -> Any:
     """Run a command line and return the result of its command. Raises every error."""
     if "_CTL_COMPLETE" in os.environ:
-        from ctl.completion.legacy import complete_legacy
+        from knarr.ctl.completion.legacy import complete_legacy
 
         return echo(complete_legacy(ROOT, SECTIONS), nl=False)
     if "--version" in words[:1]:
@@ -226,7 +232,7 @@ def run(words: Sequence[str]) -> Any:
     except UsageError:
         if words[0].startswith("-") or ROOT.find(words[0]):
             raise
-        from ctl.plugins import exec_plugin, find_plugin
+        from knarr.ctl.plugins import exec_plugin, find_plugin
 
         if not (plugin := find_plugin(words)):
             raise
@@ -251,7 +257,7 @@ def _check_cluster_flags(context: Context) -> None:
 
 def help_of(path: Sequence[str]) -> str:
     """The help page of the command that ``path`` leads to."""
-    from ctl.lib.parsing.helptext import help_page
+    from knarr.ctl.lib.parsing.helptext import help_page
 
     return help_page(ROOT, path, SECTIONS)
 
@@ -270,7 +276,7 @@ def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:
 
     ``warm_directory``: where to find a warm process that may run it instead.
     """
-    from ctl.lib.errors import report
+    from knarr.ctl.lib.errors import report
 
     try:
         code = warm.run(warm_directory, words) if warm_directory else None
@@ -289,7 +295,7 @@ def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:
 
 def _suggest_alternative(words: Sequence[str]) -> None:
     """After a failure, print a hint if the command line means something else in minikube or kind."""
-    from ctl.lib.parsing.cluster_hints import advice_after_failure
+    from knarr.ctl.lib.parsing.cluster_hints import advice_after_failure
 
     if hint := advice_after_failure(words):
         echo(f"Hint: {hint}", err=True)

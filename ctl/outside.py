@@ -1,4 +1,4 @@
-"""``python -m ctl.outside KEEPER_PID REPORT``: the port forwarder's process, which ``monitor.py`` launches.
+"""``python -m knarr.ctl.outside KEEPER_PID REPORT``: the port forwarder's process, which ``monitor.py`` launches.
 
 Its standard input is the cluster's network namespace. It writes a line to its standard output when it is ready.
 """
@@ -8,8 +8,8 @@ import resource
 import sys
 from pathlib import Path
 
-from cri_runtime.linux.namespace import setns
-from ctl.local.host.port_forwarder.forwarder import serve
+from knarr.cri_runtime.linux.namespace import setns
+from knarr.ctl.local.host.port_forwarder.forwarder import serve
 from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.processes import process

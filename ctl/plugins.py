@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -1,8 +1,9 @@
 """The warm process: it keeps the modules of ``ctl`` loaded, and runs each command in a fork, as Mercurial's chg does.
 
-``python -m ctl.warm RUN_DIRECTORY [PID]`` is started by the first command that could use it (``ctl.client.warm``). It
-exits with the cluster's supervisor, after a while without commands, and when a source file changes. It also exits with
-PID, the leader of that command's session, because logind keeps a login open for as long as it has a process.
+``python -m knarr.ctl.warm RUN_DIRECTORY [PID]`` is started by the first command that could use it
+(``ctl/client/warm.py``). It exits with the cluster's supervisor, after a while without commands, and when a source
+file changes. It also exits with PID, the leader of that command's session, because logind keeps a login open for as
+long as it has a process.
 
 A fork runs the same code as ``ctl``. It declines unless it can do exactly what the client could: then the client runs
 the command itself.
@@ -32,11 +33,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 
-from ctl.client import warm
-from ctl.client.config_source import kubeconfig_env_files
-from ctl.client.context import Context
-from ctl.lib.parsing.parser import read
-from ctl.main import ROOT, exit_code_of
+from knarr.ctl.client import warm
+from knarr.ctl.client.config_source import kubeconfig_env_files
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing.parser import read
+from knarr.ctl.main import ROOT, exit_code_of
 from knarr.linux import procfs
 from knarr.linux.compat import pidfd_open
 from knarr.processes.forks import has_changed, module_mtimes
@@ -44,14 +45,14 @@ from knarr.processes.forks import has_changed, module_mtimes
 IDLE_S = 300
 MODULES = (
     *(str(ROOT.commands[name]).partition(":")[0] for name in sorted(warm.COMMANDS)),
-    "control.client.connection",
-    "control.commands.yaml_output",
-    "ctl.client.config",
-    "ctl.client.field_managers",
-    "ctl.local.state.layout",
+    "knarr.control.client.connection",
+    "knarr.control.commands.yaml_output",
+    "knarr.ctl.client.config",
+    "knarr.ctl.client.field_managers",
+    "knarr.ctl.local.state.layout",
     "encodings.idna",
-    "protos.k8s.apps_v1_pb2",
-    "protos.k8s.core_v1_pb2",
+    "knarr.protos.k8s.apps_v1_pb2",
+    "knarr.protos.k8s.core_v1_pb2",
 )
 """The modules of the commands, and what most of them import only when they run."""
 INHERITED_FIELDS = ("Uid", "Gid", "Groups", "Cap", "NoNewPrivs", "Seccomp", "Cpus_allowed", "Mems_allowed")
@@ -72,7 +73,7 @@ def main(directory: Path, *leaders: int) -> None:
 
 
 def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
-    from ctl.local.host.processes import read_pid_file  # slow to load, so only with the lock
+    from knarr.ctl.local.host.processes import read_pid_file  # slow to load, so only with the lock
 
     if not (process := read_pid_file(directory / warm.SUPERVISOR)):
         return

@@ -9,20 +9,20 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from control.client import Client as Client
-    from ctl.lab.cluster import Cluster as Cluster
-    from ctl.lib.errors import CtlError as CtlError
-    from ctl.testkit.cluster import TemporaryCluster as TemporaryCluster
-    from ctl.testkit.namespace import Namespace as Namespace
     from knarr.containers.leniencies import PortabilityWarning as PortabilityWarning
+    from knarr.control.client import Client as Client
+    from knarr.ctl.lab.cluster import Cluster as Cluster
+    from knarr.ctl.lib.errors import CtlError as CtlError
+    from knarr.ctl.testkit.cluster import TemporaryCluster as TemporaryCluster
+    from knarr.ctl.testkit.namespace import Namespace as Namespace
 
 _LAZY_MODULES = {
-    "Client": "control.client",
-    "Cluster": "ctl.lab.cluster",
-    "CtlError": "ctl.lib.errors",
-    "Namespace": "ctl.testkit.namespace",
+    "Client": "knarr.control.client",
+    "Cluster": "knarr.ctl.lab.cluster",
+    "CtlError": "knarr.ctl.lib.errors",
+    "Namespace": "knarr.ctl.testkit.namespace",
     "PortabilityWarning": "knarr.containers.leniencies",
-    "TemporaryCluster": "ctl.testkit.cluster",
+    "TemporaryCluster": "knarr.ctl.testkit.cluster",
 }
 __all__ = ["Client", "Cluster", "CtlError", "Namespace", "PortabilityWarning", "TemporaryCluster"]
 
@@ -32,10 +32,7 @@ def __getattr__(name: str) -> "Any":
         raise AttributeError(f"module 'knarr' has no attribute {name!r}")
     from importlib import import_module
 
-    from knarr.installation.shadowing import import_from_ctl
-
-    module = _LAZY_MODULES[name]
-    value = globals()[name] = getattr((import_from_ctl if module.startswith("ctl.") else import_module)(module), name)
+    value = globals()[name] = getattr(import_module(_LAZY_MODULES[name]), name)
     return value
 
 

@@ -7,8 +7,7 @@
 | ``knarr_session`` | session | that ``TemporaryCluster``, which all workers of pytest-xdist share |
 | ``knarr_cluster`` | session | a separate ``Cluster`` for each process, whose components and machines a test may stop |
 
-pytest loads this module in every run, also in a project that has its own module named ``ctl``. So it is not part of
-that package, and it loads the test kit only when a fixture is used.
+pytest loads this module in every run, so it loads the test kit only when a fixture is used.
 """
 
 from __future__ import annotations
@@ -148,9 +147,9 @@ def knarr(knarr_session: api.TemporaryCluster, request: pytest.FixtureRequest) -
 @pytest.fixture
 def knarr_env(knarr: api.Namespace) -> Iterator[api.Namespace]:
     """``knarr``, with KUBECONFIG and DOCKER_HOST set for client libraries and child processes."""
-    from knarr.installation.shadowing import import_from_ctl
+    from knarr.ctl.testkit.environment import client_environment
 
-    with import_from_ctl("ctl.testkit.environment").client_environment(knarr.env):
+    with client_environment(knarr.env):
         yield knarr
 
 

@@ -1,16 +1,14 @@
-"""Generate code and tables from the .proto files, at build time or manually: ``python protos/generate.py``.
+"""Generate code and tables from the .proto files, at build time or manually: ``make protos``.
 
 The output is modules and type stubs next to each file, the tables of plain messages, fields.tsv and descriptions.tsv.
-None of it is ever committed. setuptools calls :class:`BuildPy` (see ``[tool.setuptools.cmdclass]`` in pyproject.toml)
-for wheels and for editable installs.
+None of it is ever committed. tools/build_py.py calls this for wheels and for editable installs.
 """
 
-import shutil
-import sys
+import re
 import tempfile
 from pathlib import Path
 
-from setuptools.command.build_py import build_py
+from knarr.protos import jsonform, plain, type_stubs
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -23,9 +21,7 @@ def generate(root: Path = ROOT) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         descriptors = Path(scratch, "descriptors")
         _run_protoc(root, descriptors)
-        sys.path.insert(0, str(ROOT))  # setuptools loads this file alone, before the package is installed.
-        from protos import jsonform, plain, type_stubs
-
+        _import_through_knarr(root)
         jsonform.write(descriptors, root / "protos" / "fields.tsv")
         plain.write(descriptors, root)
         type_stubs.write(descriptors, root)
@@ -45,19 +41,13 @@ def _run_protoc(root: Path, descriptors: Path) -> None:
         raise SystemExit(f"protoc failed with status {status}")
 
 
-class BuildPy(build_py):  # type: ignore[misc]  # setuptools has no type information here
-    """setuptools' build_py. It generates the code first, so that the package contains it like any other module.
-
-    It also copies ``examples/`` into the package, for ``ctl example``.
-    """
-
-    def run(self) -> None:
-        generate()
-        shutil.rmtree(self.build_lib, ignore_errors=True)  # Otherwise stale modules of an earlier build are installed.
-        super().run()
-        if not self.editable_mode:
-            caches = shutil.ignore_patterns("__pycache__", ".*_cache", ".venv")
-            shutil.copytree(ROOT / "examples", Path(self.build_lib, "ctl", "examples"), ignore=caches)
+def _import_through_knarr(root: Path) -> None:
+    """protoc derives the names of modules from those of the .proto files, which are part of the released contracts."""
+    for path in root.glob("protos/*/*_pb2*.py*"):
+        code = path.read_text("utf-8")
+        code = re.sub(r"^from protos\.", "from knarr.protos.", code, flags=re.MULTILINE)
+        code = code.replace("(DESCRIPTOR, 'protos.", "(DESCRIPTOR, 'knarr.protos.")  # the classes' __module__
+        path.write_text(code, "utf-8")
 
 
 if __name__ == "__main__":

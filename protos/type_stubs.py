@@ -42,14 +42,18 @@ def write(descriptors: Path, root: Path) -> None:
     """Write the type stubs under ``root`` for the files in protoc's descriptor set."""
     files = {file.name: file for file in FileDescriptorSet.FromString(descriptors.read_bytes()).file}
     classes = {
-        f".{file.package}.{message.name}": f"{name.removesuffix('.proto').replace('/', '.')}_pb2.{message.name}"
+        f".{file.package}.{message.name}": f"{_module_of(name)}.{message.name}"
         for name, file in files.items()
         for message in file.message_type
     }
     methods = {name: [method for service in file.service for method in service.method] for name, file in files.items()}
     for name, file in files.items():
         if file.service:
-            lines = [_HEADER, "from protos.calls_pb2 import StreamCall, UnaryCall", *_imports(methods[name], classes)]
+            lines = [
+                _HEADER,
+                "from knarr.protos.calls_pb2 import StreamCall, UnaryCall",
+                *_imports(methods[name], classes),
+            ]
             lines += [line for service in file.service for line in _declare_service(service, classes)]
             (root / name.replace(".proto", "_pb2_grpc.pyi")).write_text("\n".join(lines) + "\n")
     lines = [_HEADER, _CALL_TYPES]
@@ -57,6 +61,10 @@ def write(descriptors: Path, root: Path) -> None:
         accepted = [method for name in names for method in methods[name]]
         lines += _declare_call_by_name(protocol, parameters, accepted, classes)
     (root / "protos" / "calls_pb2.pyi").write_text("\n".join(lines) + "\n")
+
+
+def _module_of(file: str) -> str:
+    return f"knarr.{file.removesuffix('.proto').replace('/', '.')}_pb2"
 
 
 def _imports(methods: list[MethodDescriptorProto], classes: Mapping[str, str]) -> list[str]:

@@ -1,27 +1,25 @@
-"""``python -m proxy``: the node's service proxy as a process."""
+"""``python -m knarr.proxy``: the node's service proxy as a process."""
 
 import argparse
 import socket
 import sys
 from pathlib import Path
-from runpy import run_path
 
-if __name__ == "__main__":  # first, because another installed package may shadow the imports below
-    run_path(str(Path(__file__).parents[1] / "knarr/installation/shadowing.py"))["check"]("protos", "control")
+if __name__ == "__main__":  # the imports below need Linux
     from knarr.installation.portable import exit_unless_linux
 
     exit_unless_linux("the service proxy")
 
+from knarr.proxy.hosts.wireguard import Key
+from knarr.proxy.planning.manifests import ManifestError
+from knarr.proxy.serve import DRAIN_S, ClusterDNS, serve
 from knarr.rpc.serving import TLS, add_flags, configure_logging, require_root, run
-from proxy.hosts.wireguard import Key
-from proxy.planning.manifests import ManifestError
-from proxy.serve import DRAIN_S, ClusterDNS, serve
 
 
 def parser() -> argparse.ArgumentParser:
     """The command line."""
     p = argparse.ArgumentParser(
-        prog="python -m proxy", description="The service proxy of one node (userspace, layer 4)."
+        prog="python -m knarr.proxy", description="The service proxy of one node (userspace, layer 4)."
     )
     source = p.add_mutually_exclusive_group(required=True)
     source.add_argument("--server", metavar="HOST:PORT,...", help="address of the API server, or a list for failover")
@@ -159,7 +157,7 @@ def main() -> None:
         p.error("--cluster-dns needs --server or --kubeconfig: names come from the apiserver's objects")
     zone = options.cluster_domain.strip(".").lower()
     dns = ClusterDNS(options.cluster_dns, zone, options.resolv_conf) if options.cluster_dns else None
-    require_root("proxy")
+    require_root("knarr.proxy")
     configure_logging("proxy", options.log_format, options.log_level)
     try:
         run(

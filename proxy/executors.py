@@ -14,9 +14,9 @@ from typing import Any, Protocol
 from knarr.linux.netlink import NetlinkError
 from knarr.network import ranges
 from knarr.network.ranges import Ranges
-from proxy.kernel.table import KernelTable
-from proxy.planning.balancer import Backend, Policy
-from proxy.planning.services import ANY_IPV4, Listener
+from knarr.proxy.kernel.table import KernelTable
+from knarr.proxy.planning.balancer import Backend, Policy
+from knarr.proxy.planning.services import ANY_IPV4, Listener
 
 log = logging.getLogger(__name__)
 

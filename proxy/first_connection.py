@@ -11,11 +11,11 @@ import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 
-from control.api import errors
-from control.api.cluster.events import FIRST_CONNECTION
-from control.client import Client
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.control.api import errors
+from knarr.control.api.cluster.events import FIRST_CONNECTION
+from knarr.control.client import Client
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 log = logging.getLogger(__name__)
 

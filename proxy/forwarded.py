@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
-from control.api import meta
 from knarr.concurrency.clock import until_tick
-from protos.k8s.core_v1_pb2 import Service
-from proxy.planning.services import plan_listeners
-from proxy.userspace.conflicts import Report
+from knarr.control.api import meta
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.proxy.planning.services import plan_listeners
+from knarr.proxy.userspace.conflicts import Report
 
 POLL_S, REPEAT_S = 2.0, 30.0
 

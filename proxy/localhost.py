@@ -9,15 +9,15 @@ from collections.abc import Iterable
 from dataclasses import replace
 from ipaddress import ip_address
 
-from control.api import meta
+from knarr.control.api import meta
 from knarr.linux.redirects import Endpoint
-from protos.k8s.core_v1_pb2 import Service
-from proxy.ingress.plan import INGRESS_SERVICE
-from proxy.planning.balancer import Backend
-from proxy.planning.services import Listener, plan_listeners
-from proxy.userspace.dataplane import DataPlane
-from proxy.userspace.redirects import PROTOCOLS
-from proxy.userspace.sockets import is_free
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.proxy.ingress.plan import INGRESS_SERVICE
+from knarr.proxy.planning.balancer import Backend
+from knarr.proxy.planning.services import Listener, plan_listeners
+from knarr.proxy.userspace.dataplane import DataPlane
+from knarr.proxy.userspace.redirects import PROTOCOLS
+from knarr.proxy.userspace.sockets import is_free
 
 LOCALHOST = "127.0.0.1"
 OWNER = "localhost"

@@ -2,9 +2,9 @@
 
 import time
 
-from control.client.events import EventRecorder
 from knarr.containers.leniencies import Leniency
-from protos.k8s.core_v1_pb2 import Service
+from knarr.control.client.events import EventRecorder
+from knarr.protos.k8s.core_v1_pb2 import Service
 
 INTERVAL_S = 30.0
 """Clients cause these events, so each Service gets at most one of a kind in this time."""

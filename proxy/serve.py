@@ -9,31 +9,31 @@ from pathlib import Path
 
 from grpc_health.v1 import health_pb2
 
-from control.client import Client
+from knarr.control.client import Client
 from knarr.dns.upstream import Upstream
+from knarr.protos.knarr import proxy_pb2_grpc
+from knarr.proxy.dns.server import Resolver
+from knarr.proxy.dns.server import serve as serve_dns
+from knarr.proxy.executors import Executors
+from knarr.proxy.firewall import ServiceFilter, table_of
+from knarr.proxy.hosts.lan import LanAddresses
+from knarr.proxy.hosts.nodes import NodeRoutes, is_local
+from knarr.proxy.hosts.offline import OfflineAddress
+from knarr.proxy.hosts.routes import AnyIPRoutes
+from knarr.proxy.hosts.routes import follow as follow_routes
+from knarr.proxy.hosts.wireguard import Key
+from knarr.proxy.kernel.table import KernelTable
+from knarr.proxy.planning import manifests
+from knarr.proxy.planning.services import Listener
+from knarr.proxy.policy.enforcer import Enforcer
+from knarr.proxy.status_api import SERVICE, Proxy, describe
+from knarr.proxy.userspace import dataplane
+from knarr.proxy.userspace.dataplane import DataPlane
+from knarr.proxy.userspace.redirects import Redirects
+from knarr.proxy.watch import ServiceWatch
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import TLS
 from knarr.rpc.serving import running as running_server
-from protos.knarr import proxy_pb2_grpc
-from proxy.dns.server import Resolver
-from proxy.dns.server import serve as serve_dns
-from proxy.executors import Executors
-from proxy.firewall import ServiceFilter, table_of
-from proxy.hosts.lan import LanAddresses
-from proxy.hosts.nodes import NodeRoutes, is_local
-from proxy.hosts.offline import OfflineAddress
-from proxy.hosts.routes import AnyIPRoutes
-from proxy.hosts.routes import follow as follow_routes
-from proxy.hosts.wireguard import Key
-from proxy.kernel.table import KernelTable
-from proxy.planning import manifests
-from proxy.planning.services import Listener
-from proxy.policy.enforcer import Enforcer
-from proxy.status_api import SERVICE, Proxy, describe
-from proxy.userspace import dataplane
-from proxy.userspace.dataplane import DataPlane
-from proxy.userspace.redirects import Redirects
-from proxy.watch import ServiceWatch
 
 log = logging.getLogger(__name__)
 

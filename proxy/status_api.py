@@ -5,9 +5,9 @@ from collections import Counter
 import grpc
 
 from knarr.processes.metrics import Text
-from protos.knarr import proxy_pb2, proxy_pb2_grpc
-from proxy.userspace.dataplane import BackendStatus, DataPlane, ListenerStatus
-from proxy.userspace.sockets import host_port
+from knarr.protos.knarr import proxy_pb2, proxy_pb2_grpc
+from knarr.proxy.userspace.dataplane import BackendStatus, DataPlane, ListenerStatus
+from knarr.proxy.userspace.sockets import host_port
 
 SERVICE = "knarr.proxy.v1.Proxy"
 

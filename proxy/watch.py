@@ -13,31 +13,31 @@ from ipaddress import ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.api import meta
-from control.api.cluster.events import REFUSED
-from control.api.gateway.names import is_gateway_service
-from control.api.networking.hostnames import most_specific
-from control.client import Client, Informer
-from control.client.events import EventRecorder
 from knarr.concurrency.clock import until_tick
 from knarr.containers.leniencies import Leniency
+from knarr.control.api import meta
+from knarr.control.api.cluster.events import REFUSED
+from knarr.control.api.gateway.names import is_gateway_service
+from knarr.control.api.networking.hostnames import most_specific
+from knarr.control.client import Client, Informer
+from knarr.control.client.events import EventRecorder
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
-from protos.k8s.core_v1_pb2 import Endpoints, Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy import forwarded
-from proxy.dns.handover import Handover
-from proxy.dns.records import addresses_of_name
-from proxy.executors import Executors
-from proxy.first_connection import FirstConnections
-from proxy.hosts import routes
-from proxy.hosts.lan import LanAddresses
-from proxy.ingress.addresses import Addresses
-from proxy.ingress.plan import is_http_service
-from proxy.ingress.watch import IngressWatch
-from proxy.localhost import LocalhostPorts
-from proxy.planning.multinode import LocalNode, plan_local_listeners, plan_node_ports
-from proxy.planning.services import (
+from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy import forwarded
+from knarr.proxy.dns.handover import Handover
+from knarr.proxy.dns.records import addresses_of_name
+from knarr.proxy.executors import Executors
+from knarr.proxy.first_connection import FirstConnections
+from knarr.proxy.hosts import routes
+from knarr.proxy.hosts.lan import LanAddresses
+from knarr.proxy.ingress.addresses import Addresses
+from knarr.proxy.ingress.plan import is_http_service
+from knarr.proxy.ingress.watch import IngressWatch
+from knarr.proxy.localhost import LocalhostPorts
+from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners, plan_node_ports
+from knarr.proxy.planning.services import (
     Listener,
     backends_of,
     count_ready,
@@ -47,14 +47,14 @@ from proxy.planning.services import (
     service_of,
     without_silent,
 )
-from proxy.policy.enforcer import Enforcer
-from proxy.portability import PortabilityEvents
-from proxy.userspace.conflicts import Conflicts
-from proxy.userspace.dataplane import DataPlane
-from proxy.userspace.health_ports import HealthPorts
+from knarr.proxy.policy.enforcer import Enforcer
+from knarr.proxy.portability import PortabilityEvents
+from knarr.proxy.userspace.conflicts import Conflicts
+from knarr.proxy.userspace.dataplane import DataPlane
+from knarr.proxy.userspace.health_ports import HealthPorts
 
 if TYPE_CHECKING:
-    from control.api.meta import ObjectT
+    from knarr.control.api.meta import ObjectT
 
 log = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""The data plane's process: one thread, one epoll loop, no gRPC. ``python -m proxy.worker FD``
+"""The data plane's process: one thread, one epoll loop, no gRPC. ``python -m knarr.proxy.worker FD``
 
 It is a separate process so that Python code in the control process, such as the decoding of ten thousand services,
 never delays traffic, and so that connections survive when the control process is killed. It knows nothing of
@@ -22,13 +22,13 @@ from ipaddress import ip_network
 from typing import Any
 
 from knarr.processes.process import raise_open_file_limit
-from proxy.planning.balancer import Backend, Balancer, Policy
-from proxy.userspace.reactor import Reactor
-from proxy.userspace.sockets import listen
-from proxy.userspace.tcp import DataPath, Listener
-from proxy.userspace.udp import DatagramListener, bind
+from knarr.proxy.planning.balancer import Backend, Balancer, Policy
+from knarr.proxy.userspace.reactor import Reactor
+from knarr.proxy.userspace.sockets import listen
+from knarr.proxy.userspace.tcp import DataPath, Listener
+from knarr.proxy.userspace.udp import DatagramListener, bind
 
-log = logging.getLogger("proxy.worker")
+log = logging.getLogger("knarr.proxy.worker")
 
 ORPHAN_GRACE_S = 60.0
 """How long connections may continue after the control process has died, seconds."""
@@ -247,7 +247,7 @@ def _report(listener: Listener | DatagramListener) -> dict[str, Any]:
 
 def main() -> None:
     """Run the worker on the socket whose descriptor is the argument."""
-    parser = argparse.ArgumentParser(prog="python -m proxy.worker", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m knarr.proxy.worker", description=__doc__)
     parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
     options = parser.parse_args()
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")

@@ -1,28 +1,23 @@
-"""``python -m raftstore``: one member of the store, with etcd's flags."""
+"""``python -m knarr.raftstore``: one member of the store, with etcd's flags."""
 
 import argparse
 import gc
 import os
 import sys
 from pathlib import Path
-from runpy import run_path
 from typing import Any
 
 from knarr.formats.units import duration_s
-
-if __name__ == "__main__":  # before any import that an installed package of the same name could shadow
-    run_path(str(Path(__file__).parents[1] / "knarr/installation/shadowing.py"))["check"]("protos")
-
+from knarr.raftstore import limits
+from knarr.raftstore.config import Config, split_urls
+from knarr.raftstore.server.serve import serve
 from knarr.rpc.serving import TLS, add_flags, configure_logging, run
-from raftstore import limits
-from raftstore.config import Config, split_urls
-from raftstore.server.serve import serve
 
 
 def parser() -> argparse.ArgumentParser:
     """The command line."""
     flags = argparse.ArgumentParser(
-        prog="python -m raftstore",
+        prog="python -m knarr.raftstore",
         description="An etcd-compatible store: serves the etcd v3 API from a fsynced log and LMDB.",
     )
     add = flags.add_argument

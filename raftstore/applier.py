@@ -4,20 +4,20 @@ import logging
 from collections.abc import Sequence
 from typing import Any
 
-from protos.knarr import raft_pb2
-from raftstore import command
-from raftstore.command import Kind
-from raftstore.errors import EtcdError
-from raftstore.leaseclock import LeaseClock
-from raftstore.membership import proposer_of
-from raftstore.mvcc.store import Event
-from raftstore.peer_tracker import PeerTracker
-from raftstore.proposals import Proposals, Waiter
-from raftstore.raft.confchange import ConfChange
-from raftstore.raft.node import Node, Role
-from raftstore.raft.types import Entry, EntryKind, MemberId
-from raftstore.state_machine import StateMachine
-from raftstore.watch import WatchHub
+from knarr.protos.knarr import raft_pb2
+from knarr.raftstore import command
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import EtcdError
+from knarr.raftstore.leaseclock import LeaseClock
+from knarr.raftstore.membership import proposer_of
+from knarr.raftstore.mvcc.store import Event
+from knarr.raftstore.peer_tracker import PeerTracker
+from knarr.raftstore.proposals import Proposals, Waiter
+from knarr.raftstore.raft.confchange import ConfChange
+from knarr.raftstore.raft.node import Node, Role
+from knarr.raftstore.raft.types import Entry, EntryKind, MemberId
+from knarr.raftstore.state_machine import StateMachine
+from knarr.raftstore.watch import WatchHub
 
 log = logging.getLogger(__name__)
 

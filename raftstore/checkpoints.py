@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import IO
 
 from knarr.concurrency.tasks import in_executor
-from raftstore import limits, snapshot
-from raftstore.errors import DISK_FULL, DiskFull
-from raftstore.logwriter import LogWriter
-from raftstore.raft.node import Node
-from raftstore.raft.types import Index, Snapshot
-from raftstore.state_machine import StateMachine
+from knarr.raftstore import limits, snapshot
+from knarr.raftstore.errors import DISK_FULL, DiskFull
+from knarr.raftstore.logwriter import LogWriter
+from knarr.raftstore.raft.node import Node
+from knarr.raftstore.raft.types import Index, Snapshot
+from knarr.raftstore.state_machine import StateMachine
 
 log = logging.getLogger(__name__)
 

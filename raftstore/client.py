@@ -7,7 +7,7 @@
         async for response in c.watch(b"/", prefix_end(b"/"), start_revision=2): ...
 
 While the store is unavailable, reads are retried on other endpoints. Writes are retried only if they were certainly not
-sent. Errors from the store are raised as the classes of ``raftstore.errors``.
+sent. Errors from the store are raised as the classes of ``knarr.raftstore.errors``.
 """
 
 import asyncio
@@ -19,17 +19,17 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 import grpc
 from google.protobuf.message import Message
 
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.protos.etcd.kv_pb2 import Event
+from knarr.raftstore import errors
+from knarr.raftstore.namespace import Namespace, prefix_end
+from knarr.raftstore.server.errors import from_wire
 from knarr.rpc.http2 import Channel
 from knarr.rpc.serving import ONE_OF_SEVERAL, TLS, open_channel
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from protos.etcd.kv_pb2 import Event
-from raftstore import errors
-from raftstore.namespace import Namespace, prefix_end
-from raftstore.server.errors import from_wire
 
 if TYPE_CHECKING:
-    from protos.calls_pb2 import StreamCall
+    from knarr.protos.calls_pb2 import StreamCall
 
 __all__ = ["Client", "compare_mod", "compare_version", "errors", "op_delete", "op_put", "op_range", "prefix_end"]
 

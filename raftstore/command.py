@@ -11,8 +11,8 @@ from enum import IntEnum
 from struct import Struct
 from typing import Any, NamedTuple
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.identity import ANONYMOUS, Identity
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.identity import ANONYMOUS, Identity
 
 _HEAD = Struct("<BQ")
 _IDENTITY = Struct("<qH")

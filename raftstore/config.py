@@ -7,11 +7,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from knarr.formats.units import duration_s
+from knarr.protos.etcd.rpc_pb2 import Member
+from knarr.raftstore import limits, membership
+from knarr.raftstore.auth.tokens import SIMPLE_TTL_S, SimpleTokens, Tokens
+from knarr.raftstore.compactor import ByRevision, Periodic, Policy
 from knarr.rpc.serving import TLS
-from protos.etcd.rpc_pb2 import Member
-from raftstore import limits, membership
-from raftstore.auth.tokens import SIMPLE_TTL_S, SimpleTokens, Tokens
-from raftstore.compactor import ByRevision, Periodic, Policy
 
 PEER_URLS = "peer-urls"
 """Name of the metadata entry with which a probe sends its sender's peer URLs."""
@@ -106,7 +106,7 @@ class Config:
             return SimpleTokens(time.monotonic, self.auth_token_ttl_s)
         if kind != "jwt":
             raise ValueError(f"--auth-token: {kind!r} is neither simple nor jwt")
-        from raftstore.auth.jwt import TTL_S, JWTTokens, read_signer  # imported lazily: cryptography is large
+        from knarr.raftstore.auth.jwt import TTL_S, JWTTokens, read_signer  # imported lazily: cryptography is large
 
         try:
             settings = dict(option.split("=", 1) for option in options)

@@ -1,6 +1,6 @@
 """The loop around a consensus core: processes the core's ``Ready`` work in the required order.
 
-The store's member and ``raftstore.replicated`` share it. The order is that of ``raft/node.py``, with two optimizations
+The store's member and ``raftstore/replicated`` share it. The order is that of ``raft/node.py``, with two optimizations
 that it allows: entries are sent to the other members before this member's disk has them, and committed entries are
 applied while the disk writes.
 """
@@ -9,10 +9,10 @@ import asyncio
 from collections.abc import Awaitable, Sequence
 from typing import Protocol
 
-from raftstore.limits import COMMIT_NOTICE_S
-from raftstore.raft.message import Message
-from raftstore.raft.node import Node, Ready
-from raftstore.raft.types import Entry, Index, ReadState, Snapshot
+from knarr.raftstore.limits import COMMIT_NOTICE_S
+from knarr.raftstore.raft.message import Message
+from knarr.raftstore.raft.node import Node, Ready
+from knarr.raftstore.raft.types import Entry, Index, ReadState, Snapshot
 
 
 class DriverHost(Protocol):

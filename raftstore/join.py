@@ -11,14 +11,14 @@ from typing import NamedTuple
 
 import grpc
 
-from protos.etcd.rpc_pb2 import Member
-from protos.knarr import raft_pb2 as pb
-from protos.knarr import raft_pb2_grpc as rpc
-from raftstore.config import Config, has_log
-from raftstore.errors import JoinRefused
-from raftstore.peers import open_peer
-from raftstore.raft.types import MemberId
-from raftstore.wal.wal import Identity
+from knarr.protos.etcd.rpc_pb2 import Member
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.protos.knarr import raft_pb2_grpc as rpc
+from knarr.raftstore.config import Config, has_log
+from knarr.raftstore.errors import JoinRefused
+from knarr.raftstore.peers import open_peer
+from knarr.raftstore.raft.types import MemberId
+from knarr.raftstore.wal.wal import Identity
 
 _TIMEOUT_S = 5.0
 _BOOTSTRAP_PROBE_TIMEOUT_S = 1.0

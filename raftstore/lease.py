@@ -9,11 +9,11 @@ import heapq
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from protos.etcd.rpc_pb2 import LeaseCheckpoint
-from raftstore.errors import LeaseExists, LeaseNotFound
-from raftstore.limits import LEASE_CHECKPOINT_INTERVAL_S
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.store import Store, Write
+from knarr.protos.etcd.rpc_pb2 import LeaseCheckpoint
+from knarr.raftstore.errors import LeaseExists, LeaseNotFound
+from knarr.raftstore.limits import LEASE_CHECKPOINT_INTERVAL_S
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.store import Store, Write
 
 _FACT = b"lease/"
 

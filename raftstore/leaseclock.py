@@ -5,11 +5,11 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore import limits
-from raftstore.command import Kind
-from raftstore.errors import EtcdError, LeaseNotFound, NotLeader
-from raftstore.lease import Deadlines, Lessor, due_checkpoints
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore import limits
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import EtcdError, LeaseNotFound, NotLeader
+from knarr.raftstore.lease import Deadlines, Lessor, due_checkpoints
 
 log = logging.getLogger(__name__)
 

@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from time import monotonic
 
-from raftstore.errors import DiskFull
-from raftstore.raft.types import Entry, HardState, Index
-from raftstore.wal.wal import Wal
+from knarr.raftstore.errors import DiskFull
+from knarr.raftstore.raft.types import Entry, HardState, Index
+from knarr.raftstore.wal.wal import Wal
 
 FAST_DISK_S = 0.003
 """A disk whose average synchronous write takes less than this is written on the event loop."""

@@ -26,36 +26,36 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.concurrency.tasks import in_thread
 from knarr.processes.metrics import Histogram
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.knarr import raft_pb2
+from knarr.raftstore import command, limits
+from knarr.raftstore.applier import Applier
+from knarr.raftstore.checkpoints import Checkpoints, DiskFullRetrier
+from knarr.raftstore.command import Kind
+from knarr.raftstore.config import Config
+from knarr.raftstore.driver import Driver
+from knarr.raftstore.errors import EtcdError, NotLeader, RequestTimeout, Stopped
+from knarr.raftstore.identity import ANONYMOUS, CLUSTER, Identity
+from knarr.raftstore.join import find_identity, find_members
+from knarr.raftstore.leaseclock import LeaseClock
+from knarr.raftstore.logwriter import LogWriter
+from knarr.raftstore.membership import encode_context
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.peer_tracker import PeerTracker
+from knarr.raftstore.proposals import Proposals, ResultCallback, complete
+from knarr.raftstore.raft.confchange import ConfChange
+from knarr.raftstore.raft.message import Message, MsgProp, MsgSnap
+from knarr.raftstore.raft.node import Ready, Role
+from knarr.raftstore.raft.types import Entry, MemberId, ReadState, Snapshot
+from knarr.raftstore.reads import Reads
+from knarr.raftstore.recovery import lock_directory, recover
+from knarr.raftstore.state_machine import StateMachine
+from knarr.raftstore.ticker import Ticker
+from knarr.raftstore.wal.fs import OSFS, UnsyncedFS
+from knarr.raftstore.wal.wal import Identity as LogOwner
+from knarr.raftstore.wal.wal import Wal
+from knarr.raftstore.watch import WatchHub
 from knarr.storage.files import sync_directory
-from protos.etcd import rpc_pb2 as pb
-from protos.knarr import raft_pb2
-from raftstore import command, limits
-from raftstore.applier import Applier
-from raftstore.checkpoints import Checkpoints, DiskFullRetrier
-from raftstore.command import Kind
-from raftstore.config import Config
-from raftstore.driver import Driver
-from raftstore.errors import EtcdError, NotLeader, RequestTimeout, Stopped
-from raftstore.identity import ANONYMOUS, CLUSTER, Identity
-from raftstore.join import find_identity, find_members
-from raftstore.leaseclock import LeaseClock
-from raftstore.logwriter import LogWriter
-from raftstore.membership import encode_context
-from raftstore.mvcc.backend import Backend
-from raftstore.peer_tracker import PeerTracker
-from raftstore.proposals import Proposals, ResultCallback, complete
-from raftstore.raft.confchange import ConfChange
-from raftstore.raft.message import Message, MsgProp, MsgSnap
-from raftstore.raft.node import Ready, Role
-from raftstore.raft.types import Entry, MemberId, ReadState, Snapshot
-from raftstore.reads import Reads
-from raftstore.recovery import lock_directory, recover
-from raftstore.state_machine import StateMachine
-from raftstore.ticker import Ticker
-from raftstore.wal.fs import OSFS, UnsyncedFS
-from raftstore.wal.wal import Identity as LogOwner
-from raftstore.wal.wal import Wal
-from raftstore.watch import WatchHub
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message as ProtoMessage

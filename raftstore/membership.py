@@ -8,13 +8,13 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from struct import Struct
 
-from protos.etcd.rpc_pb2 import Member, MemberListResponse, MemberUpdateRequest
-from protos.knarr import raft_pb2
-from raftstore.errors import MemberNotFound
-from raftstore.mvcc.backend import Backend
-from raftstore.raft.confchange import ChangeType, ConfChange
-from raftstore.raft.types import ConfState, MemberId
-from raftstore.raft.wire import decode_conf_state, encode_conf_state
+from knarr.protos.etcd.rpc_pb2 import Member, MemberListResponse, MemberUpdateRequest
+from knarr.protos.knarr import raft_pb2
+from knarr.raftstore.errors import MemberNotFound
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.raft.confchange import ChangeType, ConfChange
+from knarr.raftstore.raft.types import ConfState, MemberId
+from knarr.raftstore.raft.wire import decode_conf_state, encode_conf_state
 
 FACT_CONF = b"cluster/conf"
 _FACT_MEMBER = b"cluster/member/"

@@ -7,11 +7,11 @@ conditions still hold when the change is applied.
 import time
 from itertools import count
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore import limits
-from raftstore.command import Kind
-from raftstore.config import check_url
-from raftstore.errors import (
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore import limits
+from knarr.raftstore.command import Kind
+from knarr.raftstore.config import check_url
+from knarr.raftstore.errors import (
     BadMemberURLs,
     LearnerNotReady,
     NotALearner,
@@ -20,11 +20,11 @@ from raftstore.errors import (
     TooManyLearners,
     Unhealthy,
 )
-from raftstore.identity import CLUSTER
-from raftstore.member import Member
-from raftstore.membership import member_id
-from raftstore.raft.confchange import Change, ChangeType, ConfChange
-from raftstore.raft.types import MemberId
+from knarr.raftstore.identity import CLUSTER
+from knarr.raftstore.member import Member
+from knarr.raftstore.membership import member_id
+from knarr.raftstore.raft.confchange import Change, ChangeType, ConfChange
+from knarr.raftstore.raft.types import MemberId
 
 _CAUGHT_UP = 0.9
 """Share of the leader's log that a learner must have before it can be promoted, as in etcd."""

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2 as pb
 
 NO_END = b"\0"
 """The ``range_end`` of all keys from the first one on."""

@@ -5,18 +5,18 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import IO
 
-from protos.etcd import rpc_pb2 as pb
-from protos.knarr import raft_pb2
-from raftstore.config import Config
-from raftstore.errors import MemberRemoved
-from raftstore.logwriter import LogWriter
-from raftstore.peers import LinkContext, Peers
-from raftstore.raft.message import MsgSnap
-from raftstore.raft.node import Node
-from raftstore.raft.types import MemberId, Snapshot
-from raftstore.raft.wire import decode
-from raftstore.recovery import REMOVED, check_name
-from raftstore.state_machine import StateMachine
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.knarr import raft_pb2
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import MemberRemoved
+from knarr.raftstore.logwriter import LogWriter
+from knarr.raftstore.peers import LinkContext, Peers
+from knarr.raftstore.raft.message import MsgSnap
+from knarr.raftstore.raft.node import Node
+from knarr.raftstore.raft.types import MemberId, Snapshot
+from knarr.raftstore.raft.wire import decode
+from knarr.raftstore.recovery import REMOVED, check_name
+from knarr.raftstore.state_machine import StateMachine
 
 
 class PeerTracker:

@@ -13,13 +13,13 @@ from typing import Self, TypeVar
 import grpc
 from google.protobuf.message import Message
 
+from knarr.protos.etcd import rpc_pb2 as etcd
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.protos.knarr import raft_pb2_grpc as rpc
+from knarr.raftstore.config import PEER_URLS
+from knarr.raftstore.errors import LeaderChanged, LearnerNotReady, MemberNotFound, NoLeader, NotLeader, Unavailable
+from knarr.raftstore.server.errors import from_wire
 from knarr.rpc.serving import TLS, open_channel
-from protos.etcd import rpc_pb2 as etcd
-from protos.knarr import raft_pb2 as pb
-from protos.knarr import raft_pb2_grpc as rpc
-from raftstore.config import PEER_URLS
-from raftstore.errors import LeaderChanged, LearnerNotReady, MemberNotFound, NoLeader, NotLeader, Unavailable
-from raftstore.server.errors import from_wire
 
 STATUS_TIMEOUT_S = 3.0
 """The timeout of a status request to a member."""

@@ -18,13 +18,11 @@ from typing import IO, Any, TypeVar
 import grpc
 
 from knarr.concurrency.tasks import start_task
-from knarr.rpc.http2 import OutgoingStream, open_stream
-from knarr.rpc.serving import open_channel
-from protos.etcd.rpc_pb2 import Member as MemberInfo
-from protos.knarr import raft_pb2 as pb
-from protos.knarr import raft_pb2_grpc as rpc
-from raftstore.config import PEER_URLS, Config
-from raftstore.limits import (
+from knarr.protos.etcd.rpc_pb2 import Member as MemberInfo
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.protos.knarr import raft_pb2_grpc as rpc
+from knarr.raftstore.config import PEER_URLS, Config
+from knarr.raftstore.limits import (
     PEER_PING_INTERVAL_S,
     PEER_PING_TIMEOUT_S,
     PEER_QUEUE_BYTES_MAX,
@@ -32,9 +30,11 @@ from raftstore.limits import (
     PEER_SNAPSHOT_PIECE_BYTES,
     PEER_SNAPSHOT_TIMEOUT_S,
 )
-from raftstore.raft.message import Message, MsgSnap
-from raftstore.raft.types import MemberId
-from raftstore.raft.wire import encode, encode_into
+from knarr.raftstore.raft.message import Message, MsgSnap
+from knarr.raftstore.raft.types import MemberId
+from knarr.raftstore.raft.wire import encode, encode_into
+from knarr.rpc.http2 import OutgoingStream, open_stream
+from knarr.rpc.serving import open_channel
 
 log = logging.getLogger(__name__)
 

@@ -14,14 +14,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from raftstore import command, limits
-from raftstore.command import Kind
-from raftstore.config import Config
-from raftstore.errors import EtcdError, LeaderChanged, RequestTimeout, Stopped, TooLarge, TooManyRequests
-from raftstore.identity import CLUSTER, Identity
-from raftstore.raft.errors import ProposalDropped
-from raftstore.raft.message import MsgProp
-from raftstore.raft.node import Node
+from knarr.raftstore import command, limits
+from knarr.raftstore.command import Kind
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import EtcdError, LeaderChanged, RequestTimeout, Stopped, TooLarge, TooManyRequests
+from knarr.raftstore.identity import CLUSTER, Identity
+from knarr.raftstore.raft.errors import ProposalDropped
+from knarr.raftstore.raft.message import MsgProp
+from knarr.raftstore.raft.node import Node
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -8,8 +8,8 @@ import heapq
 from asyncio import Future
 from collections.abc import Callable
 
-from raftstore.errors import NoLeader, RequestTimeout
-from raftstore.raft.types import Index, ReadState
+from knarr.raftstore.errors import NoLeader, RequestTimeout
+from knarr.raftstore.raft.types import Index, ReadState
 
 Read = tuple["Future[None]", int]
 """The future of a waiting read, and the tick at which it times out."""

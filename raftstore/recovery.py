@@ -7,17 +7,17 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import MemberRemoved, StorageError
+from knarr.raftstore.membership import encode_context
+from knarr.raftstore.raft.confchange import bootstrap
+from knarr.raftstore.raft.log import RaftLog
+from knarr.raftstore.raft.node import Config as NodeConfig
+from knarr.raftstore.raft.node import Node, ReadOption
+from knarr.raftstore.raft.types import Entry, MemberId, Snapshot
+from knarr.raftstore.state_machine import StateMachine
+from knarr.raftstore.wal.wal import Wal
 from knarr.storage.files import make_directory
-from raftstore.config import Config
-from raftstore.errors import MemberRemoved, StorageError
-from raftstore.membership import encode_context
-from raftstore.raft.confchange import bootstrap
-from raftstore.raft.log import RaftLog
-from raftstore.raft.node import Config as NodeConfig
-from raftstore.raft.node import Node, ReadOption
-from raftstore.raft.types import Entry, MemberId, Snapshot
-from raftstore.state_machine import StateMachine
-from raftstore.wal.wal import Wal
 
 REMOVED = "the member %x was removed from its cluster: its data directory cannot be reused"
 

@@ -17,19 +17,19 @@ from struct import Struct
 
 import lmdb
 
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.raftstore import command
+from knarr.raftstore.auth.tokens import SimpleTokens
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import StorageError
+from knarr.raftstore.membership import FACT_CONF, stored_conf_state
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.raft.types import EntryKind, HardState, Snapshot
+from knarr.raftstore.recovery import lock_directory
+from knarr.raftstore.state_machine import FACT_APPLIED, StateMachine
+from knarr.raftstore.wal.fs import OSFS
+from knarr.raftstore.wal.wal import Identity, Wal
 from knarr.storage.files import sync_directory
-from protos.etcd.kv_pb2 import KeyValue
-from raftstore import command
-from raftstore.auth.tokens import SimpleTokens
-from raftstore.config import Config
-from raftstore.errors import StorageError
-from raftstore.membership import FACT_CONF, stored_conf_state
-from raftstore.mvcc.backend import Backend
-from raftstore.raft.types import EntryKind, HardState, Snapshot
-from raftstore.recovery import lock_directory
-from raftstore.state_machine import FACT_APPLIED, StateMachine
-from raftstore.wal.fs import OSFS
-from raftstore.wal.wal import Identity, Wal
 
 BUMP_REVISION = 1_000_000_000
 """How far the revision jumps: more than the old cluster can have written after the snapshot."""

@@ -7,19 +7,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.auth.commands import AuthCommands
-from raftstore.auth.guard import Guard
-from raftstore.auth.store import AuthStore
-from raftstore.auth.tokens import Tokens
-from raftstore.command import Kind
-from raftstore.errors import Corrupt, EtcdError, NoSpace
-from raftstore.identity import ANONYMOUS, Identity
-from raftstore.lease import Lessor
-from raftstore.membership import Membership
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.store import Event, Store, Write
-from raftstore.mvcc.txn import check_put, execute_delete, execute_put, execute_txn
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.auth.commands import AuthCommands
+from knarr.raftstore.auth.guard import Guard
+from knarr.raftstore.auth.store import AuthStore
+from knarr.raftstore.auth.tokens import Tokens
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import Corrupt, EtcdError, NoSpace
+from knarr.raftstore.identity import ANONYMOUS, Identity
+from knarr.raftstore.lease import Lessor
+from knarr.raftstore.membership import Membership
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.store import Event, Store, Write
+from knarr.raftstore.mvcc.txn import check_put, execute_delete, execute_put, execute_txn
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

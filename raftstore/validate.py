@@ -3,8 +3,8 @@
 from bisect import bisect_left
 from collections.abc import Sequence
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.errors import (
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.errors import (
     DuplicateKey,
     EmptyKey,
     InvalidSortOption,
@@ -13,7 +13,7 @@ from raftstore.errors import (
     TooManyOps,
     ValueProvided,
 )
-from raftstore.limits import TXN_OPS_MAX
+from knarr.raftstore.limits import TXN_OPS_MAX
 
 _SORT_ORDERS = set(pb.RangeRequest.SortOrder.values())
 _SORT_TARGETS = set(pb.RangeRequest.SortTarget.values())

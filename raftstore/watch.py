@@ -9,10 +9,10 @@ watcher delays another, and none misses or repeats an event.
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from protos.etcd.kv_pb2 import Event as EventMessage
-from protos.etcd.rpc_pb2 import WatchCreateRequest, WatchResponse
-from raftstore.limits import WATCH_BATCH_REVISIONS
-from raftstore.mvcc.store import Event, Store
+from knarr.protos.etcd.kv_pb2 import Event as EventMessage
+from knarr.protos.etcd.rpc_pb2 import WatchCreateRequest, WatchResponse
+from knarr.raftstore.limits import WATCH_BATCH_REVISIONS
+from knarr.raftstore.mvcc.store import Event, Store
 
 
 class Sink(Protocol):

@@ -41,13 +41,18 @@ def _git(*words: str) -> list[str]:
     return subprocess.run(["git", *words], cwd=PROJECT, check=True, capture_output=True, text=True).stdout.splitlines()
 
 
+def _below_knarr(file: Path) -> Path:
+    """The path by which Python imports a source file: the other packages are linked into ``knarr``."""
+    return file if file.parts[0] == "knarr" else "knarr" / file
+
+
 def lints(files: Iterable[Path]) -> Iterator[list[str]]:
     """The commands of ``make lint``, for these files alone."""
     code = [str(file) for file in files if file.suffix == ".py"]
     if code:
         yield [sys.executable, "-m", "ruff", "check", "--quiet", *code]
         yield [sys.executable, "-m", "ruff", "format", "--quiet", "--check", *code]
-    if typed := [name for name in code if name.startswith(PACKAGES)]:
+    if typed := [str(_below_knarr(Path(name))) for name in code if name.startswith(PACKAGES)]:
         yield [sys.executable, "-m", "mypy", "--no-error-summary", *typed]
 
 
@@ -62,7 +67,7 @@ def tests_of(file: Path) -> list[Path]:
         return [path] if file.name.startswith("test_") else [path.parent]
     if package not in PACKAGES or file.suffix == ".md":
         return [UNIT / "docs"]
-    *parents, name = [part for part in file.with_suffix("").parts if part != "__init__"]
+    *parents, name = [part for part in _below_knarr(file).with_suffix("").parts if part != "__init__"]
     parent = ".".join(parents)
     module = f"{parent}.{name}" if parent else name
     imports = re.compile(

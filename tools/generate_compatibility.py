@@ -9,19 +9,19 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
-from control.api.kinds import SERVED
-from control.api.networking import ingress_annotations
-from control.api.support.check import classify_fields
-from control.api.support.unsupported import GAPS, LIMITS, Gap
-from cri_runtime.engine.build.buildkit import support as buildkit
-from cri_runtime.engine.model import support as containers
-from cri_runtime.engine.networks import definition as networks
-from ctl.lib.kustomize.portability import Difference
-from ctl.lib.parsing import cli
-from ctl.main import ROOT
-from ctl.projects.compose import supported_keys as compose
-from ctl.projects.compose.project import RESOURCES
 from knarr.containers.leniencies import UNREPORTED, Leniency
+from knarr.control.api.kinds import SERVED
+from knarr.control.api.networking import ingress_annotations
+from knarr.control.api.support.check import classify_fields
+from knarr.control.api.support.unsupported import GAPS, LIMITS, Gap
+from knarr.cri_runtime.engine.build.buildkit import support as buildkit
+from knarr.cri_runtime.engine.model import support as containers
+from knarr.cri_runtime.engine.networks import definition as networks
+from knarr.ctl.lib.kustomize.portability import Difference
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.main import ROOT
+from knarr.ctl.projects.compose import supported_keys as compose
+from knarr.ctl.projects.compose.project import RESOURCES
 
 PAGE = Path(__file__).parents[1] / "docs/compatibility.md"
 WIDTH = 120

@@ -7,20 +7,20 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from ctl import main
-from ctl.lib.parsing.cli import Group
-from ctl.lib.parsing.helptext import global_options, help_page
+from knarr.ctl import main
+from knarr.ctl.lib.parsing.cli import Group
+from knarr.ctl.lib.parsing.helptext import global_options, help_page
 
 DIRECTORY = Path(__file__).parents[1] / "docs/reference"
 NOTICE = "<!-- Generated from the code. Do not edit; run: make docs -->"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "ctl")
 PUBLIC = {
     "knarr": ("Namespace", "TemporaryCluster", "CtlError", "PortabilityWarning", "Cluster", "Client"),
-    "control.client": ("Informer", "WorkQueue"),
-    "control.client.errors": (),
-    "protos.serving": ("TLS",),
-    "raftstore.client": ("Client",),
-    "raftstore.replicated": (),
+    "knarr.control.client": ("Informer", "WorkQueue"),
+    "knarr.control.client.errors": (),
+    "knarr.protos.serving": ("TLS",),
+    "knarr.raftstore.client": ("Client",),
+    "knarr.raftstore.replicated": (),
 }
 """The documented names of each module. Without names, all public classes and functions are documented."""
 

@@ -1,23 +1,23 @@
-"""``python -m control addons``: the parts of knarr's control plane that Kubernetes' three programs do not have."""
+"""``python -m knarr.control addons``: the parts of knarr's control plane that Kubernetes' three programs lack."""
 
 import argparse
 from contextlib import aclosing
 from pathlib import Path
 
-from control.addons.metrics_api import MetricsApi
-from control.addons.proxy_access import ProxyAccessController
-from control.addons.published import PublishedListsController
-from control.addons.serving_approver import ServingApprover
-from control.addons.unsupported_fields import report_unsupported_fields
-from control.apiserver.rest.connections import serving
-from control.client.flags import add_client_flags, client_of, client_tls
-from control.controllers.controller import Environment
-from control.controllers.main import run_controllers
-from control.controllers.network.gateway import GatewayController
-from control.controllers.network.ingress import IngressController
-from control.controllers.network.load_balancer import ServiceLBController
-from control.controllers.nodes.ipam import NodeIPAMController
-from control.controllers.portability import PortabilityController
+from knarr.control.addons.metrics_api import MetricsApi
+from knarr.control.addons.proxy_access import ProxyAccessController
+from knarr.control.addons.published import PublishedListsController
+from knarr.control.addons.serving_approver import ServingApprover
+from knarr.control.addons.unsupported_fields import report_unsupported_fields
+from knarr.control.apiserver.rest.connections import serving
+from knarr.control.client.flags import add_client_flags, client_of, client_tls
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.main import run_controllers
+from knarr.control.controllers.network.gateway import GatewayController
+from knarr.control.controllers.network.ingress import IngressController
+from knarr.control.controllers.network.load_balancer import ServiceLBController
+from knarr.control.controllers.nodes.ipam import NodeIPAMController
+from knarr.control.controllers.portability import PortabilityController
 from knarr.rpc.tls import TLS
 
 

@@ -8,18 +8,18 @@ from typing import Any
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from control.api import errors
-from control.api.formats.selectors import parse_fields, parse_labels
-from control.api.groups.metrics import KINDS
-from control.api.kind import Kind
-from control.api.serialization.encode import to_json
-from control.apiserver.kubelets import HttpKubelet
-from control.apiserver.nodes.relay import kubelet_address
-from control.apiserver.nodes.usage import UsageCollector
-from control.apiserver.rest.responses import document, error_response
-from control.controllers.controller import Environment
+from knarr.control.api import errors
+from knarr.control.api.formats.selectors import parse_fields, parse_labels
+from knarr.control.api.groups.metrics import KINDS
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.apiserver.kubelets import HttpKubelet
+from knarr.control.apiserver.nodes.relay import kubelet_address
+from knarr.control.apiserver.nodes.usage import UsageCollector
+from knarr.control.apiserver.rest.responses import document, error_response
+from knarr.control.controllers.controller import Environment
+from knarr.protos.k8s.core_v1_pb2 import Node, Pod
 from knarr.rpc.tls import TLS
-from protos.k8s.core_v1_pb2 import Node, Pod
 
 VERSION = "metrics.k8s.io/v1beta1"
 BY_PLURAL = {kind.plural: kind for kind in KINDS}

@@ -10,17 +10,17 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from control.api import meta
-from control.api.gateway import names
-from control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
-from control.api.networking.ingress import is_served, secrets_of
-from control.api.security.component_roles import GROUP, PROXY_ON_DEMAND, PROXY_SUBJECTS, READ, rule
-from control.api.serialization.encode import encode
-from control.client import errors
-from control.client.custom import CustomInformers
-from control.controllers.controller import Controller, Environment
-from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPolicy
-from protos.k8s.rbac_v1_pb2 import ClusterRole, Role, RoleBinding, RoleRef
+from knarr.control.api import meta
+from knarr.control.api.gateway import names
+from knarr.control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
+from knarr.control.api.networking.ingress import is_served, secrets_of
+from knarr.control.api.security.component_roles import GROUP, PROXY_ON_DEMAND, PROXY_SUBJECTS, READ, rule
+from knarr.control.api.serialization.encode import encode
+from knarr.control.client import errors
+from knarr.control.client.custom import CustomInformers
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPolicy
+from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, Role, RoleBinding, RoleRef
 
 CLUSTER = "/"
 """The key for the ClusterRole, which also queues the namespaces. Every other key is a namespace."""

@@ -9,11 +9,11 @@
 from collections import Counter
 from typing import Any
 
-from control.api.networking.ingress import CLASS_LIST
-from control.api.pods.images import KINDS, LIST_KEY, LIST_NAME, LIST_NAMESPACE, images_of
-from control.controllers.controller import Controller, Environment
-from protos.k8s.core_v1_pb2 import ConfigMap
-from protos.k8s.networking_v1_pb2 import IngressClass
+from knarr.control.api.networking.ingress import CLASS_LIST
+from knarr.control.api.pods.images import KINDS, LIST_KEY, LIST_NAME, LIST_NAMESPACE, images_of
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 
 
 class PublishedListsController(Controller):

@@ -1,10 +1,10 @@
 """Approves the serving certificates of kubelets. kube-controller-manager signs them, but never approves one."""
 
-from control.api import meta
-from control.api.security.nodecertificates import SERVING
-from control.controllers.controller import Controller, Environment
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
-from protos.k8s.core_v1_pb2 import Node, Service
+from knarr.control.api import meta
+from knarr.control.api.security.nodecertificates import SERVING
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.protos.k8s.core_v1_pb2 import Node, Service
 
 
 class ServingApprover(Controller):
@@ -25,7 +25,7 @@ class ServingApprover(Controller):
             return
         from cryptography import x509  # imported late, because it takes 8 MB of memory
 
-        from control.controllers.auth.signing import LOOPBACK, denial_reason
+        from knarr.control.controllers.auth.signing import LOOPBACK, denial_reason
 
         service = self._services.get("default/kubernetes")
         # Kubernetes' signer keeps every requested name, and components reach the API server on loopback.

@@ -1,12 +1,12 @@
 """Records an event for settings that Kubernetes' API server accepts, but that knarr's nodes do not implement."""
 
-from control.api.meta import ApiObject
-from control.api.support.check import find_unsupported
-from control.apiserver.background.unsupported_events import MESSAGE_MAX, REASON
-from control.controllers.controller import Environment
-from protos.k8s.core_v1_pb2 import PersistentVolume, PersistentVolumeClaim, Pod, Service
-from protos.k8s.networking_v1_pb2 import Ingress
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.support.check import find_unsupported
+from knarr.control.apiserver.background.unsupported_events import MESSAGE_MAX, REASON
+from knarr.control.controllers.controller import Environment
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolume, PersistentVolumeClaim, Pod, Service
+from knarr.protos.k8s.networking_v1_pb2 import Ingress
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 IN_CONTROL_PLANE = (
     "core.PodSpec.schedulingGroup",

@@ -7,12 +7,12 @@ from typing import Any
 
 from google.protobuf.message import DecodeError as ProtobufError
 
-from control.api.kind import MessageLike
-from control.api.kinds import UnknownKind, message_type, type_name
-from control.api.serialization.decode import DecodeError, class_of, from_json
-from control.api.serialization.documents import from_yaml_documents, parse_json, to_yaml, typed_in, yaml_documents
-from control.api.serialization.encode import to_json
-from protos.k8s.runtime_pb2 import Unknown
+from knarr.control.api.kind import MessageLike
+from knarr.control.api.kinds import UnknownKind, message_type, type_name
+from knarr.control.api.serialization.decode import DecodeError, class_of, from_json
+from knarr.control.api.serialization.documents import from_yaml_documents, parse_json, to_yaml, typed_in, yaml_documents
+from knarr.control.api.serialization.encode import to_json
+from knarr.protos.k8s.runtime_pb2 import Unknown
 
 MAGIC = b"k8s\0"
 

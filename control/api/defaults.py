@@ -8,36 +8,36 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from control.api.kind import Kind, load
-from control.api.kinds import by_message
-from control.api.pods.pull_policy import pull_policy
-from control.api.pods.qos import RESOURCES
-from control.api.pods.resources import HUGE_PAGES, container_total, text_of
-from control.api.serialization.fields import enum_of
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
-from protos.k8s import resource_v1_pb2 as resource
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from protos.k8s.scheduling_v1_pb2 import PriorityClass
-from protos.k8s.storage_v1_pb2 import CSIDriver, StorageClass
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.kinds import by_message
+from knarr.control.api.pods.pull_policy import pull_policy
+from knarr.control.api.pods.qos import RESOURCES
+from knarr.control.api.pods.resources import HUGE_PAGES, container_total, text_of
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+from knarr.protos.k8s import resource_v1_pb2 as resource
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.protos.k8s.scheduling_v1_pb2 import PriorityClass
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, StorageClass
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from control.api.meta import ApiObject
-    from protos.k8s.apiregistration_v1_pb2 import APIService
-    from protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
-    from protos.k8s.discovery_v1_pb2 import EndpointSlice
-    from protos.k8s.intstr_pb2 import IntOrString
-    from protos.k8s.networking_v1_pb2 import (
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
+    from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
+    from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+    from knarr.protos.k8s.intstr_pb2 import IntOrString
+    from knarr.protos.k8s.networking_v1_pb2 import (
         IngressClass,
         NetworkPolicy,
         NetworkPolicyEgressRule,
         NetworkPolicyIngressRule,
     )
-    from protos.k8s.rbac_v1_pb2 import ClusterRoleBinding, RoleBinding
+    from knarr.protos.k8s.rbac_v1_pb2 import ClusterRoleBinding, RoleBinding
 
 GRACE_S = 30
 AFFINITY_S = 10800

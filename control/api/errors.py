@@ -26,7 +26,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar
 
-from control.api.kind import Kind
+from knarr.control.api.kind import Kind
 
 
 @dataclass(frozen=True)

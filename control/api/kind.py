@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from google._upb._message import Descriptor as NativeDescriptor
     from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
-    from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinitionVersion, WebhookConversion
+    from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinitionVersion, WebhookConversion
 
     MessageDescriptor = Descriptor | NativeDescriptor
     """The descriptor of a message type, from either of protobuf's implementations."""
@@ -47,7 +47,7 @@ MessageT = TypeVar("MessageT", bound=MessageLike)
 
 
 class Custom(Protocol):
-    """The attributes that only custom kinds have; ``control.api.custom.definitions`` implements them."""
+    """The attributes that only custom kinds have; ``knarr.control.api.custom.definitions`` implements them."""
 
     @property
     def definition(self) -> str: ...
@@ -133,7 +133,7 @@ class Kind:
     expires: bool = field(default=False, compare=False)
     deprecated: str = field(default="", compare=False)
     defaults: str = field(default="", compare=False)
-    names: str = field(default="control.api.checks.names:dns_subdomain", compare=False)
+    names: str = field(default="knarr.control.api.checks.names:dns_subdomain", compare=False)
     validation: str = field(default="", compare=False)
     create_validation: str = field(default="", compare=False)
     update_validation: str = field(default="", compare=False)
@@ -148,9 +148,9 @@ class Kind:
     warnings: str = field(default="", compare=False)
     fields: str = field(default="", compare=False)
     columns: str = field(default="NAME|AGE", compare=False)
-    cells: str = field(default="control.api.printers.common:no_cells", compare=False)
-    description: str = field(default="control.api.describers.generic:describe_object", compare=False)
-    creation: str = field(default="control.apiserver.objects.writes:Create", compare=False)
+    cells: str = field(default="knarr.control.api.printers.common:no_cells", compare=False)
+    description: str = field(default="knarr.control.api.describers.generic:describe_object", compare=False)
+    creation: str = field(default="knarr.control.apiserver.objects.writes:Create", compare=False)
 
     @property
     def native(self) -> str:
@@ -197,7 +197,7 @@ def _noop(*args: object) -> tuple[()]:
 def message_class(full_name: str) -> type[Any]:
     """The protobuf class with a full name. Its module is imported lazily, because a command needs only one or two."""
     package, _, name = full_name.rpartition(".")
-    message: type[Any] = getattr(import_module(f"protos.k8s.{'_'.join(package.split('.')[-2:])}_pb2"), name)
+    message: type[Any] = getattr(import_module(f"knarr.protos.k8s.{'_'.join(package.split('.')[-2:])}_pb2"), name)
     return message
 
 

@@ -8,11 +8,11 @@ import difflib
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from control.api.groups import SERVED
-from control.api.groups.addons import missing_crd_hint
-from control.api.kind import ANSWERED, Kind, MessageLike, message_class
-from control.api.kind import MEASURED as _MEASURED
-from control.api.kind import STORED as _STORED
+from knarr.control.api.groups import SERVED
+from knarr.control.api.groups.addons import missing_crd_hint
+from knarr.control.api.kind import ANSWERED, Kind, MessageLike, message_class
+from knarr.control.api.kind import MEASURED as _MEASURED
+from knarr.control.api.kind import STORED as _STORED
 
 KINDS = tuple(kind for kind in SERVED if kind.source == _STORED and not kind.stored_as)
 """Built-in kinds whose objects are stored."""

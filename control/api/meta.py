@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from control.api.formats import times
-from control.api.kind import MessageLike, MessageT
-from control.api.kinds import by_message
-from control.api.serialization.encode import encode
-from control.api.serialization.fields import Field, fields_of
-from protos.k8s.meta_v1_pb2 import ObjectMeta, OwnerReference, Time
+from knarr.control.api.formats import times
+from knarr.control.api.kind import MessageLike, MessageT
+from knarr.control.api.kinds import by_message
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta, OwnerReference, Time
 
 if TYPE_CHECKING:
-    from protos.k8s.core_v1_pb2 import Pod
+    from knarr.protos.k8s.core_v1_pb2 import Pod
 
 
 class ApiObject(MessageLike, Protocol):

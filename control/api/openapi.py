@@ -9,13 +9,13 @@ from typing import Any
 
 from google.protobuf.descriptor import Descriptor
 
-from control.api.groups import SERVED
-from control.api.kind import Kind
-from control.api.kinds import type_name
-from control.api.serialization.decode import class_of
-from control.api.serialization.fields import Field, descriptions, fields_of
-from control.api.support.check import describe_support
-from protos.k8s.meta_v1_pb2 import PartialObjectMetadata, TypeMeta
+from knarr.control.api.groups import SERVED
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import type_name
+from knarr.control.api.serialization.decode import class_of
+from knarr.control.api.serialization.fields import Field, descriptions, fields_of
+from knarr.control.api.support.check import describe_support
+from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata, TypeMeta
 
 Schema = dict[str, Any]
 

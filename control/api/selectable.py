@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from control.api.formats.selectors import FieldSelector, SelectorError, parse_fields
-from control.api.kind import Kind, load
-from control.api.serialization.encode import to_json
-from control.api.storage import claims
+from knarr.control.api.formats.selectors import FieldSelector, SelectorError, parse_fields
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.api.storage import claims
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 Fields = Mapping[str, Callable[[Any], str]]
 """The value of each field that a selector may name."""
@@ -81,7 +81,7 @@ def _selectable_fields(kind: Kind) -> Fields:
 
 
 def _path_getter(path: str) -> Callable[[Any], str]:
-    from control.api.formats import jsonpath
+    from knarr.control.api.formats import jsonpath
 
     def value(obj: ApiObject) -> str:
         try:

@@ -1,7 +1,7 @@
 """Convert errors to Kubernetes' Status message and back, for the server's gRPC and HTTP APIs and for the client."""
 
-from control.api.errors import AlreadyExists, ApiError, Cause, Details, Expired, InternalError
-from protos.k8s.meta_v1_pb2 import Status, StatusCause
+from knarr.control.api.errors import AlreadyExists, ApiError, Cause, Details, Expired, InternalError
+from knarr.protos.k8s.meta_v1_pb2 import Status, StatusCause
 
 BY_CODE = {class_.code: class_ for class_ in ApiError.subclasses.values() if class_ is not AlreadyExists}
 """409 without a reason is a Conflict, as in Kubernetes' clients."""

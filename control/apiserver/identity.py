@@ -9,10 +9,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.x509.oid import NameOID
 
-from control.api.errors import Unauthorized
-from control.api.fieldmanager.managedfields import manager_name
-from control.api.security import nodecertificates
-from protos.k8s.authentication_v1_pb2 import ExtraValue, UserInfo
+from knarr.control.api.errors import Unauthorized
+from knarr.control.api.fieldmanager.managedfields import manager_name
+from knarr.control.api.security import nodecertificates
+from knarr.protos.k8s.authentication_v1_pb2 import ExtraValue, UserInfo
 
 MASTERS, AUTHENTICATED, UNAUTHENTICATED = "system:masters", "system:authenticated", "system:unauthenticated"
 PROXY = "system:kube-proxy"

@@ -16,26 +16,26 @@ from urllib.parse import quote, urlencode
 import grpc
 from grpc._cython import cygrpc
 
-from control import spdystreams
-from control.api import errors
-from control.api.formats import times
-from control.relay import StreamFailed
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.control import spdystreams
+from knarr.control.api import errors
+from knarr.control.api.formats import times
+from knarr.control.relay import StreamFailed
 from knarr.linux.addresses import can_bind
+from knarr.protos.knarr import node_pb2 as pb
+from knarr.protos.knarr import stream_pb2 as stream
+from knarr.protos.knarr.insight_pb2 import Span
+from knarr.protos.knarr.node_pb2_grpc import NodeStub
 from knarr.rpc.http2.channel import Channel
 from knarr.rpc.serving import open_channel
 from knarr.rpc.tls import TLS, Reloading
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
-from protos.knarr import node_pb2 as pb
-from protos.knarr import stream_pb2 as stream
-from protos.knarr.insight_pb2 import Span
-from protos.knarr.node_pb2_grpc import NodeStub
 
 if TYPE_CHECKING:
     import aiohttp
     from google.protobuf.message import Message
 
-    from protos.calls_pb2 import StreamCall
+    from knarr.protos.calls_pb2 import StreamCall
 
 T = TypeVar("T")
 

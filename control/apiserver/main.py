@@ -1,4 +1,4 @@
-"""``python -m control apiserver``: flags, and the coroutine that serves."""
+"""``python -m knarr.control apiserver``: flags, and the coroutine that serves."""
 
 import argparse
 import asyncio
@@ -16,61 +16,61 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.api import errors
-from control.api.admission.normalization import FEATURE_GATES
-from control.api.formats import quantity
-from control.apiserver.admission import plugins
-from control.apiserver.auth.authorization import authorize_path
-from control.apiserver.auth.issuer import ISSUER, read_issuer
-from control.apiserver.auth.revocation import require_not_revoked
-from control.apiserver.background.bootstrap import bootstrap
-from control.apiserver.background.crd_finalizer import run_definition_lifecycle
-from control.apiserver.background.endpoint_reconciler import EndpointReconciler
-from control.apiserver.background.flow_schema_status import run_flow_status
-from control.apiserver.background.namespace_defaults import run_namespace_defaults
-from control.apiserver.background.namespace_deletion import run_namespace_lifecycle
-from control.apiserver.background.policy_status import run_policy_status
-from control.apiserver.background.quotas import run_quota_counting
-from control.apiserver.background.role_aggregation import run_role_aggregation
-from control.apiserver.background.service_cidrs import run_ranges
-from control.apiserver.background.token_secrets import run_token_secrets
-from control.apiserver.background.trace_export import run_export
-from control.apiserver.background.unsupported_events import run_unsupported_events
-from control.apiserver.identity import user_of_der
-from control.apiserver.nodes.relay import NodeRelay
-from control.apiserver.nodes.usage import Usage
-from control.apiserver.objects.event_leases import EventLeases
-from control.apiserver.objects.pods import mark_and_remove
-from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.service_allocator import NODE_PORT_RANGE, Allocator
-from control.apiserver.objects.versions import VersionedRegistry
-from control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
-from control.apiserver.requests.flow_control import SEATS, Fairness
-from control.apiserver.requests.metrics import write_objects
-from control.apiserver.rpc.decorators import SERVICE
-from control.apiserver.rpc.service import Cluster
-from control.apiserver.rpc.store_status import StoreStatus
-from control.apiserver.store.compaction import INTERVAL_S, Retention, run_compaction
-from control.apiserver.store.conversion import ConvertingStorage
-from control.apiserver.store.encryption import read_encryptor
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import NO_ENCRYPTION
-from control.apiserver.store.webhook_client import WebhookClient
-from control.apiserver.ui.host import Host
-from control.apiserver.ui.server import Authenticate, WebUI
+from knarr.control.api import errors
+from knarr.control.api.admission.normalization import FEATURE_GATES
+from knarr.control.api.formats import quantity
+from knarr.control.apiserver.admission import plugins
+from knarr.control.apiserver.auth.authorization import authorize_path
+from knarr.control.apiserver.auth.issuer import ISSUER, read_issuer
+from knarr.control.apiserver.auth.revocation import require_not_revoked
+from knarr.control.apiserver.background.bootstrap import bootstrap
+from knarr.control.apiserver.background.crd_finalizer import run_definition_lifecycle
+from knarr.control.apiserver.background.endpoint_reconciler import EndpointReconciler
+from knarr.control.apiserver.background.flow_schema_status import run_flow_status
+from knarr.control.apiserver.background.namespace_defaults import run_namespace_defaults
+from knarr.control.apiserver.background.namespace_deletion import run_namespace_lifecycle
+from knarr.control.apiserver.background.policy_status import run_policy_status
+from knarr.control.apiserver.background.quotas import run_quota_counting
+from knarr.control.apiserver.background.role_aggregation import run_role_aggregation
+from knarr.control.apiserver.background.service_cidrs import run_ranges
+from knarr.control.apiserver.background.token_secrets import run_token_secrets
+from knarr.control.apiserver.background.trace_export import run_export
+from knarr.control.apiserver.background.unsupported_events import run_unsupported_events
+from knarr.control.apiserver.identity import user_of_der
+from knarr.control.apiserver.nodes.relay import NodeRelay
+from knarr.control.apiserver.nodes.usage import Usage
+from knarr.control.apiserver.objects.event_leases import EventLeases
+from knarr.control.apiserver.objects.pods import mark_and_remove
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.service_allocator import NODE_PORT_RANGE, Allocator
+from knarr.control.apiserver.objects.versions import VersionedRegistry
+from knarr.control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
+from knarr.control.apiserver.requests.flow_control import SEATS, Fairness
+from knarr.control.apiserver.requests.metrics import write_objects
+from knarr.control.apiserver.rpc.decorators import SERVICE
+from knarr.control.apiserver.rpc.service import Cluster
+from knarr.control.apiserver.rpc.store_status import StoreStatus
+from knarr.control.apiserver.store.compaction import INTERVAL_S, Retention, run_compaction
+from knarr.control.apiserver.store.conversion import ConvertingStorage
+from knarr.control.apiserver.store.encryption import read_encryptor
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import NO_ENCRYPTION
+from knarr.control.apiserver.store.webhook_client import WebhookClient
+from knarr.control.apiserver.ui.host import Host
+from knarr.control.apiserver.ui.server import Authenticate, WebUI
 from knarr.formats.units import duration_s
 from knarr.processes.metrics import Text
+from knarr.protos.etcd.rpc_pb2_grpc import add_MaintenanceServicer_to_server
+from knarr.protos.knarr.cluster_pb2_grpc import add_ClusterServicer_to_server
+from knarr.raftstore.client import Client
+from knarr.raftstore.client import errors as etcd_errors
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.metrics_server import render_page as page_of
 from knarr.rpc.serving import TLS, running
 from knarr.rpc.tls import Reloading
-from protos.etcd.rpc_pb2_grpc import add_MaintenanceServicer_to_server
-from protos.knarr.cluster_pb2_grpc import add_ClusterServicer_to_server
-from raftstore.client import Client
-from raftstore.client import errors as etcd_errors
 
 if TYPE_CHECKING:
-    from control.apiserver.rest.gateway import Gateway
+    from knarr.control.apiserver.rest.gateway import Gateway
 
 log = logging.getLogger(__name__)
 
@@ -379,8 +379,8 @@ async def _rest(options: Options, registry: Registry, relay: NodeRelay) -> Async
     if not options.rest_listen:
         yield
         return
-    from control.apiserver.rest.connections import serving
-    from control.apiserver.rest.gateway import Gateway
+    from knarr.control.apiserver.rest.connections import serving
+    from knarr.control.apiserver.rest.gateway import Gateway
 
     tls = _server_context(options.tls) if options.tls else None
     async with serving(Gateway(registry, relay, options.kubelet_tls).application(), options.rest_listen, tls):
@@ -391,7 +391,7 @@ def _gateway(options: Options, registry: Registry, relay: NodeRelay) -> Callable
     """A factory for the web UI's HTTP API. It imports aiohttp only when called."""
 
     def create(authenticate: Authenticate) -> "Gateway":
-        from control.apiserver.rest.gateway import Gateway
+        from knarr.control.apiserver.rest.gateway import Gateway
 
         return Gateway(registry, relay, options.kubelet_tls, authenticate)
 

@@ -3,13 +3,13 @@
 import importlib
 from typing import TYPE_CHECKING, Any
 
-from control.api import errors
-from control.client.client import Client, Page, WatchEvent
+from knarr.control.api import errors
+from knarr.control.client.client import Client, Page, WatchEvent
 
 if TYPE_CHECKING:
-    from control.client.election import LeaderElector
-    from control.client.informer import Informer
-    from control.client.workqueue import WorkQueue
+    from knarr.control.client.election import LeaderElector
+    from knarr.control.client.informer import Informer
+    from knarr.control.client.workqueue import WorkQueue
 
 __all__ = ["Client", "Informer", "LeaderElector", "Page", "WatchEvent", "WorkQueue", "errors"]
 

@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
-from control.client.grpc_errors import ApiErrors
+from knarr.control.client.grpc_errors import ApiErrors
 
 if TYPE_CHECKING:
-    from protos.knarr.cluster_pb2_grpc import ClusterStub
+    from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

@@ -8,26 +8,26 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
-from control.api.errors import MethodNotAllowed
-from control.api.kinds import KNOWN, define
-from control.client.config import ActAs, read_target
-from control.client.insight import Insight
-from control.client.messages import PROPAGATION as PROPAGATION
-from control.client.messages import Page as Page
-from control.client.messages import T as T
-from control.client.messages import WatchEvent as WatchEvent
-from control.client.messages import unpack
-from control.client.objects import PATCH_TYPES as PATCH_TYPES
-from control.client.objects import TIMEOUT_S, Objects
-from control.client.subresources import Subresources
+from knarr.control.api.errors import MethodNotAllowed
+from knarr.control.api.kinds import KNOWN, define
+from knarr.control.client.config import ActAs, read_target
+from knarr.control.client.insight import Insight
+from knarr.control.client.messages import PROPAGATION as PROPAGATION
+from knarr.control.client.messages import Page as Page
+from knarr.control.client.messages import T as T
+from knarr.control.client.messages import WatchEvent as WatchEvent
+from knarr.control.client.messages import unpack
+from knarr.control.client.objects import PATCH_TYPES as PATCH_TYPES
+from knarr.control.client.objects import TIMEOUT_S, Objects
+from knarr.control.client.subresources import Subresources
+from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.rpc.blocking_client import Service, methods_of
 from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS
-from protos.knarr import cluster_pb2 as pb
 
 if TYPE_CHECKING:
-    from control.client.http.login import Login
-    from protos.knarr.cluster_pb2_grpc import ClusterStub
+    from knarr.control.client.http.login import Login
+    from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
 
 
 class Client(Objects, Subresources, Insight):
@@ -48,7 +48,7 @@ class Client(Objects, Subresources, Insight):
             starts faster,
             which suits short commands, but has no exec, attach and port_forward.
 
-    Every method raises ``control.api.errors.ApiError``; Unavailable when the server cannot be reached.
+    Every method raises ``knarr.control.api.errors.ApiError``; Unavailable when the server cannot be reached.
     """
 
     def __init__(
@@ -81,13 +81,13 @@ class Client(Objects, Subresources, Insight):
         if service is not None:
             return
         if login is not None:
-            from control.client.http.connection import HttpConnection
+            from knarr.control.client.http.connection import HttpConnection
 
             self._connection = HttpConnection(login, blocking)
         elif blocking:
             self._service = _blocking_service(servers, tls)
         else:
-            from control.client.connection import Connection
+            from knarr.control.client.connection import Connection
 
             self._connection = Connection(servers, tls, more_servers)
 
@@ -121,7 +121,7 @@ class Client(Objects, Subresources, Insight):
 
     def go_over_http(self, login: "Login") -> None:
         """Use the cluster's HTTP API from now on. Active calls continue."""
-        from control.client.http.connection import HttpConnection
+        from knarr.control.client.http.connection import HttpConnection
 
         if self.is_http:
             return
@@ -152,11 +152,11 @@ class Client(Objects, Subresources, Insight):
     async def learn(self, name: str = "") -> bool:
         """Load the definitions of the custom kinds with this name, or of all, from the server.
 
-        Afterwards they work like built-in kinds: their manifests can be decoded, and ``control.api.kinds`` has the
+        Afterwards they work like built-in kinds: their manifests can be decoded, and ``control/api/kinds.py`` has the
         protobuf classes that the other methods take. Returns whether there are any.
         """
-        from control.api.custom.definitions import kinds_of
-        from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+        from knarr.control.api.custom.definitions import kinds_of
+        from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
         response = await self._call(self._stub.Definitions, pb.DefinitionsRequest(name=name))
         for packed in response.definitions:
@@ -192,7 +192,7 @@ class Client(Objects, Subresources, Insight):
         return list((await self._call(self._stub.WorkloadImages, request)).images)
 
     async def _list_workload_images(self) -> list[str]:
-        from control.api.pods.images import images_of, workload_kinds
+        from knarr.control.api.pods.images import images_of, workload_kinds
 
         await self.learn()
         served = {(resource.type.api_version, resource.type.kind) for resource in await self.resources()}
@@ -223,6 +223,6 @@ def _blocking_service(servers: Sequence[str], tls: TLS | None) -> Any:
     methods = methods_of(pb.DESCRIPTOR.services_by_name["Cluster"])
     if len(servers) == 1:
         return Service(target_of(servers[0]), methods, tls)
-    from control.client.failover import BlockingFailover
+    from knarr.control.client.failover import BlockingFailover
 
     return BlockingFailover(servers, methods, tls)

@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
 
-from control.api.codec import yaml_documents
-from control.client.kubeconfig import SECTIONS, mark_of, pem_file
+from knarr.control.api.codec import yaml_documents
+from knarr.control.client.kubeconfig import SECTIONS, mark_of, pem_file
 from knarr.formats.text import decode_text
 from knarr.rpc.tls import TLS
 from knarr.storage.user_files import read_file
 
 if TYPE_CHECKING:
-    from control.client.http.login import Login
+    from knarr.control.client.http.login import Login
 
 
 class ConfigError(ValueError):
@@ -141,7 +141,7 @@ def _entry(path: Path, config: Mapping[str, Any], section: str, name: object) ->
 
 
 def _login(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> "Login":
-    from control.client.http.login import login_of  # clusters of ctl up do not need it
+    from knarr.control.client.http.login import login_of  # clusters of ctl up do not need it
 
     try:
         return login_of(path, cluster, user)

@@ -6,10 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from control.client.failover import Failover
+from knarr.control.client.failover import Failover
+from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
 from knarr.rpc.http2 import Channel
 from knarr.rpc.serving import ONE_OF_SEVERAL, TLS, open_channel
-from protos.knarr.cluster_pb2_grpc import ClusterStub
 
 
 class Connection:

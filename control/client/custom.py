@@ -5,12 +5,12 @@ import builtins
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from control.api.custom.definitions import kinds_of
-from control.api.kinds import define
-from control.client.client import Client
-from control.client.informer import Informer
 from knarr.concurrency.tasks import start_task
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.control.api.custom.definitions import kinds_of
+from knarr.control.api.kinds import define
+from knarr.control.client.client import Client
+from knarr.control.client.informer import Informer
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 
 class CustomInformers:

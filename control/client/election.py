@@ -17,13 +17,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Any
 
-from control.api import errors, meta
-from control.api.formats import times
-from control.client.client import Client
 from knarr.concurrency.clock import until_tick
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.control.api import errors, meta
+from knarr.control.api.formats import times
+from knarr.control.client.client import Client
 from knarr.installation import portable
-from protos.k8s.coordination_v1_pb2 import Lease
+from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
 log = logging.getLogger(__name__)
 

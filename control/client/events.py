@@ -12,16 +12,16 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from control.api import errors
-from control.api.cluster.events import new_event, reference_to
-from control.api.formats import times
-from control.client.client import Client
 from knarr.containers import leniencies
+from knarr.control.api import errors
+from knarr.control.api.cluster.events import new_event, reference_to
+from knarr.control.api.formats import times
+from knarr.control.client.client import Client
 from knarr.formats.redaction import redact
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 log = logging.getLogger(__name__)
 

@@ -9,13 +9,13 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from control.client.grpc_errors import DETAILS
+from knarr.control.client.grpc_errors import DETAILS
+from knarr.protos.knarr import cluster_pb2 as pb
+from knarr.protos.knarr.stream_pb2 import LogRequest
 from knarr.rpc.blocking_client import CallFailed, Service, failure_of
 from knarr.rpc.lite_protobuf import Method
 from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS
-from protos.knarr import cluster_pb2 as pb
-from protos.knarr.stream_pb2 import LogRequest
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -3,8 +3,8 @@
 import argparse
 from pathlib import Path
 
-from control.client.client import Client
-from control.client.config import Target, read_target
+from knarr.control.client.client import Client
+from knarr.control.client.config import Target, read_target
 from knarr.rpc.serving import TLS
 
 

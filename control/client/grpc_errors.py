@@ -1,6 +1,6 @@
 """Convert gRPC failures to ApiErrors, by the Status in their details if the server sent one, else by the gRPC code."""
 
-from control.api import errors
+from knarr.control.api import errors
 from knarr.rpc.blocking_client import CallFailed, failure_of
 
 DETAILS = "grpc-status-details-bin"
@@ -52,8 +52,8 @@ def _unpack_status(value: bytes) -> errors.ApiError | None:
     from google.protobuf.message import DecodeError  # imported here: most commands never need it
     from google.rpc.status_pb2 import Status as RpcStatus
 
-    from control.api.status import from_status
-    from protos.k8s.meta_v1_pb2 import Status
+    from knarr.control.api.status import from_status
+    from knarr.protos.k8s.meta_v1_pb2 import Status
 
     try:
         status = Status()

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from contextlib import aclosing
 from typing import Any, Generic, TypeVar
 
-from control.api import errors, meta
-from control.api.kinds import type_name
-from control.api.meta import ApiObject
-from control.client.client import Client, WatchEvent
-from control.client.store import IndexFunction, Store
+from knarr.control.api import errors, meta
+from knarr.control.api.kinds import type_name
+from knarr.control.api.meta import ApiObject
+from knarr.control.client.client import Client, WatchEvent
+from knarr.control.client.store import IndexFunction, Store
 
 log = logging.getLogger(__name__)
 

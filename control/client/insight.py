@@ -2,12 +2,12 @@
 
 from typing import TYPE_CHECKING
 
-from control.api.errors import NotImplementedYet
-from control.client.calls import Calls
+from knarr.control.api.errors import NotImplementedYet
+from knarr.control.client.calls import Calls
 
 if TYPE_CHECKING:
-    from protos.knarr import insight_pb2 as pb
-    from protos.knarr.cluster_pb2_grpc import ClusterStub
+    from knarr.protos.knarr import insight_pb2 as pb
+    from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
 
 SUBJECTS = {"Why": "this explanation", "Tree": "this tree", "Trace": "a trace"}
 

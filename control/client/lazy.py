@@ -3,8 +3,8 @@
 import asyncio
 from typing import Any
 
-from control.client.informer import Informer
 from knarr.concurrency.tasks import start_task
+from knarr.control.client.informer import Informer
 
 
 class LazyInformers:

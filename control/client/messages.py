@@ -5,9 +5,9 @@ from typing import Generic, TypeVar
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from control.api.kind import MessageLike
-from control.api.kinds import UnknownKind, type_name
-from protos.knarr import cluster_pb2 as pb
+from knarr.control.api.kind import MessageLike
+from knarr.control.api.kinds import UnknownKind, type_name
+from knarr.protos.knarr import cluster_pb2 as pb
 
 T = TypeVar("T", bound="MessageLike")
 

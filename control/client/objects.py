@@ -4,11 +4,11 @@ import json
 from collections.abc import AsyncGenerator
 from typing import TypeVar
 
-from control.api.kind import MessageLike
-from control.client.calls import Calls
-from control.client.messages import Page, WatchEvent, delete_options, event_of, pack, page_of, type_of, unpack
-from protos.k8s.autoscaling_v1_pb2 import Scale
-from protos.knarr import cluster_pb2 as pb
+from knarr.control.api.kind import MessageLike
+from knarr.control.client.calls import Calls
+from knarr.control.client.messages import Page, WatchEvent, delete_options, event_of, pack, page_of, type_of, unpack
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.protos.knarr import cluster_pb2 as pb
 
 T = TypeVar("T", bound="MessageLike")
 

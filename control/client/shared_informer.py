@@ -3,10 +3,10 @@
 import logging
 from typing import TypeVar
 
-from control.api import meta
-from control.api.meta import ApiObject
-from control.client.informer import Handler, Informer, latest
-from control.client.watchdog import CpuTimeLimit
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
+from knarr.control.client.informer import Handler, Informer, latest
+from knarr.control.client.watchdog import CpuTimeLimit
 
 log = logging.getLogger(__name__)
 

@@ -4,8 +4,8 @@ import builtins
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
-from control.api import meta
-from control.api.meta import ApiObject
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
 
 T = TypeVar("T", bound=ApiObject)
 IndexFunction = Callable[[Any], Iterable[str]]

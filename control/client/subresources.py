@@ -5,17 +5,17 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
-from control.client.calls import Calls
-from control.client.grpc_errors import to_api_error
-from control.client.messages import delete_options, pack, type_of, unpack
+from knarr.control.client.calls import Calls
+from knarr.control.client.grpc_errors import to_api_error
+from knarr.control.client.messages import delete_options, pack, type_of, unpack
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.protos.knarr import cluster_pb2 as pb
+from knarr.protos.knarr.stream_pb2 import LogChunk, LogRequest, PortForwardResponse, StreamResponse
 from knarr.rpc.blocking_client import failure_of
-from protos.k8s.autoscaling_v1_pb2 import Scale
-from protos.knarr import cluster_pb2 as pb
-from protos.knarr.stream_pb2 import LogChunk, LogRequest, PortForwardResponse, StreamResponse
 
 if TYPE_CHECKING:
-    from protos.calls_pb2 import StreamCall
-    from protos.k8s.authentication_v1_pb2 import TokenRequest
+    from knarr.protos.calls_pb2 import StreamCall
+    from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
 
 
 class Subresources(Calls):

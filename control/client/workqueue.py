@@ -12,7 +12,7 @@ import asyncio
 import time
 from collections import deque
 
-from control.client.rate_limiter import KeyRateLimiter
+from knarr.control.client.rate_limiter import KeyRateLimiter
 
 BASE_DELAY_S, MAX_DELAY_S = 0.005, 60.0
 """The delay after a key's first failure, and the maximum delay, in seconds. The delay doubles with each failure."""

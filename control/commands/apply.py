@@ -10,17 +10,17 @@ import json
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from control.api import errors
-from control.api.kinds import by_message
-from control.api.serialization.encode import to_json
-from control.commands.listing import run_inline
-from control.commands.output import json_text
 from knarr.containers.leniencies import WARNING, Leniency
+from knarr.control.api import errors
+from knarr.control.api.kinds import by_message
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.commands.listing import run_inline
+from knarr.control.commands.output import json_text
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from control.api.serialization.documents import Manifest
-    from control.client import Client
+    from knarr.control.api.meta import ApiObject
+    from knarr.control.api.serialization.documents import Manifest
+    from knarr.control.client import Client
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 """The annotation with the last applied manifest. Fields that it has and the new manifest lacks are removed."""
@@ -77,7 +77,7 @@ def _replaced_lists(patch: object, field: str = "") -> Iterator[str]:
 
 def create_patch(manifest: Manifest, live: ApiObject, overwrite: bool = True) -> tuple[dict[str, Any], str]:
     """The patch that applies the manifest to ``live``, and its type. Raises BadRequest. Pure."""
-    from control.api.patching.threeway import three_way_patch
+    from knarr.control.api.patching.threeway import three_way_patch
 
     kind, obj = by_message(live), manifest.obj
     desired = configuration_of(obj, manifest.known_fields())

@@ -5,25 +5,25 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from control.api import errors
-from control.api.describers.ingress import backends_of
-from control.api.formats.selectors import selector_of
-from control.api.kind import Kind, load
-from control.api.kinds import by_name
-from control.api.storage.claims import used_by
-from control.commands.events import events_about
-from control.commands.listing import list_all, run_inline
-from protos.k8s import coordination_v1_pb2 as coordination
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import errors
+from knarr.control.api.describers.ingress import backends_of
+from knarr.control.api.formats.selectors import selector_of
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.kinds import by_name
+from knarr.control.api.storage.claims import used_by
+from knarr.control.commands.events import events_about
+from knarr.control.commands.listing import list_all, run_inline
+from knarr.protos.k8s import coordination_v1_pb2 as coordination
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from control.api.describers.common import Lines
-    from control.api.meta import ApiObject
-    from control.client import Client
-    from protos.k8s.discovery_v1_pb2 import EndpointSlice
-    from protos.k8s.networking_v1_pb2 import Ingress
+    from knarr.control.api.describers.common import Lines
+    from knarr.control.api.meta import ApiObject
+    from knarr.control.client import Client
+    from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+    from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 NODE_LEASES = "kube-node-lease"
 RelatedT = TypeVar("RelatedT", core.Service, coordination.Lease)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from control.api.kinds import by_name
-from control.api.pods.staticpods import MIRROR
-from control.commands.listing import list_all
+from knarr.control.api.kinds import by_name
+from knarr.control.api.pods.staticpods import MIRROR
+from knarr.control.commands.listing import list_all
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from control.client import Client
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.api.meta import ApiObject
+    from knarr.control.client import Client
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def event_sort_key(event: core.Event) -> tuple[int, int, str]:

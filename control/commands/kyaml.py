@@ -4,7 +4,7 @@ significant. Pure."""
 import json
 import re
 
-from control.commands.yaml_output import is_plain
+from knarr.control.commands.yaml_output import is_plain
 
 KEY = re.compile(r"[A-Za-z_][\w./-]*", re.ASCII)
 STEP = "  "

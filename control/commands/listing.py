@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from control.api.kind import Kind
-    from control.client import Client
+    from knarr.control.api.kind import Kind
+    from knarr.control.client import Client
 
 page_size = ContextVar("page_size", default=500)
 """The number of objects per list request, which ``--chunk-size`` sets; 0 for no limit."""

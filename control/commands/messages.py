@@ -1,7 +1,7 @@
 """Messages of commands, identical to kubectl's. Pure."""
 
-from control.api import errors
-from control.api.kind import Kind, label_of
+from knarr.control.api import errors
+from knarr.control.api.kind import Kind, label_of
 
 FORCE_WARNING = (
     "Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. "

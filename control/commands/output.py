@@ -15,7 +15,7 @@ def json_text(document: object, indent: int | None = None) -> str:
 
 def to_yaml(document: dict[str, Any]) -> str:
     """A document as kubectl prints it."""
-    from control.commands import yaml_output  # imported lazily: the YAML library is slow to load
+    from knarr.control.commands import yaml_output  # imported lazily: the YAML library is slow to load
 
     return yaml_output.dump(document)
 

@@ -16,20 +16,20 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from control.api import meta
-from control.api.formats.selectors import from_labels
-from control.api.meta import ApiObject
-from control.api.serialization.encode import encode
-from control.client import Client, Informer, WorkQueue, errors
-from control.client.events import EventRecorder
-from control.client.informer import latest
-from control.client.shared_informer import SharedInformer
-from control.client.watchdog import Steps
-from control.controllers.indexers import SelectorIndex
 from knarr.concurrency import clock
 from knarr.concurrency.tasks import start_task
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.meta_v1_pb2 import OwnerReference
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_labels
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.serialization.encode import encode
+from knarr.control.client import Client, Informer, WorkQueue, errors
+from knarr.control.client.events import EventRecorder
+from knarr.control.client.informer import latest
+from knarr.control.client.shared_informer import SharedInformer
+from knarr.control.client.watchdog import Steps
+from knarr.control.controllers.indexers import SelectorIndex
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 log = logging.getLogger(__name__)
 

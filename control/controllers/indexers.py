@@ -6,10 +6,10 @@ Each function adds the index that it needs to the informer when it is first call
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, TypeVar
 
-from control.api import meta
-from control.api.formats.selectors import Selector
-from control.api.meta import ApiObject
-from control.client import Informer
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import Selector
+from knarr.control.api.meta import ApiObject
+from knarr.control.client import Informer
 
 T = TypeVar("T", bound=ApiObject)
 

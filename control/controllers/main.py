@@ -1,4 +1,4 @@
-"""The controller manager, ``python -m control controllers``: one elected leader runs all controllers."""
+"""The controller manager, ``python -m knarr.control controllers``: one elected leader runs all controllers."""
 
 import argparse
 import asyncio
@@ -6,38 +6,38 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from control.client import Client, LeaderElector
-from control.client.election import identity_of
-from control.client.flags import add_client_flags, client_of
-from control.controllers.auth.bootstrap_tokens import JoinTokenController
-from control.controllers.auth.certificates import CertificateController
-from control.controllers.auth.csr_cleaner import CSRCleanerController
-from control.controllers.auth.service_accounts import AccountController
-from control.controllers.autoscaling.autoscaler import AutoscalerController
-from control.controllers.cleanup.garbage_collector import GarbageCollector
-from control.controllers.cleanup.pod_gc import PodGCController
-from control.controllers.controller import Controller, Environment
-from control.controllers.devices.resource_claims import ResourceClaimController
-from control.controllers.jobs.cronjob import CronJobController
-from control.controllers.jobs.job import JobController, OrphanedPodController
-from control.controllers.network.endpoints import EndpointsController
-from control.controllers.network.endpointslices import EndpointSliceController
-from control.controllers.network.gateway import GatewayController
-from control.controllers.network.ingress import IngressController
-from control.controllers.network.load_balancer import ServiceLBController
-from control.controllers.network.mirroring import MirroringController
-from control.controllers.nodes.ipam import NodeIPAMController
-from control.controllers.nodes.lifecycle import EVICTION_TIMEOUT_S, GRACE_S, NodeController
-from control.controllers.portability import PortabilityController
-from control.controllers.storage.attachments import AttachmentController
-from control.controllers.storage.claims import ClaimController
-from control.controllers.storage.ephemeral import EphemeralVolumeController
-from control.controllers.storage.volumes import VolumeController
-from control.controllers.workloads.daemonset import DaemonSetController
-from control.controllers.workloads.deployment import DeploymentController
-from control.controllers.workloads.disruption import DisruptionController
-from control.controllers.workloads.replicaset import ReplicaSetController, ReplicationManager
-from control.controllers.workloads.statefulset import StatefulSetController
+from knarr.control.client import Client, LeaderElector
+from knarr.control.client.election import identity_of
+from knarr.control.client.flags import add_client_flags, client_of
+from knarr.control.controllers.auth.bootstrap_tokens import JoinTokenController
+from knarr.control.controllers.auth.certificates import CertificateController
+from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController
+from knarr.control.controllers.auth.service_accounts import AccountController
+from knarr.control.controllers.autoscaling.autoscaler import AutoscalerController
+from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
+from knarr.control.controllers.cleanup.pod_gc import PodGCController
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.devices.resource_claims import ResourceClaimController
+from knarr.control.controllers.jobs.cronjob import CronJobController
+from knarr.control.controllers.jobs.job import JobController, OrphanedPodController
+from knarr.control.controllers.network.endpoints import EndpointsController
+from knarr.control.controllers.network.endpointslices import EndpointSliceController
+from knarr.control.controllers.network.gateway import GatewayController
+from knarr.control.controllers.network.ingress import IngressController
+from knarr.control.controllers.network.load_balancer import ServiceLBController
+from knarr.control.controllers.network.mirroring import MirroringController
+from knarr.control.controllers.nodes.ipam import NodeIPAMController
+from knarr.control.controllers.nodes.lifecycle import EVICTION_TIMEOUT_S, GRACE_S, NodeController
+from knarr.control.controllers.portability import PortabilityController
+from knarr.control.controllers.storage.attachments import AttachmentController
+from knarr.control.controllers.storage.claims import ClaimController
+from knarr.control.controllers.storage.ephemeral import EphemeralVolumeController
+from knarr.control.controllers.storage.volumes import VolumeController
+from knarr.control.controllers.workloads.daemonset import DaemonSetController
+from knarr.control.controllers.workloads.deployment import DeploymentController
+from knarr.control.controllers.workloads.disruption import DisruptionController
+from knarr.control.controllers.workloads.replicaset import ReplicaSetController, ReplicationManager
+from knarr.control.controllers.workloads.statefulset import StatefulSetController
 from knarr.processes.metrics import Text
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import running

@@ -2,19 +2,19 @@
 
 from collections.abc import Iterator
 
-from control.api import meta
-from control.api.formats.selectors import from_labels, from_message
-from control.api.meta import ApiObject
-from control.api.storage import claims
-from control.api.support import portability
-from control.client.informer import latest
-from control.controllers.controller import Controller, Environment
-from control.controllers.workloads.ownership import is_active
-from control.scheduler.affinity import required_fits
 from knarr.containers.leniencies import Leniency
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import networking_v1_pb2 as networking
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_labels, from_message
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.storage import claims
+from knarr.control.api.support import portability
+from knarr.control.client.informer import latest
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.workloads.ownership import is_active
+from knarr.control.scheduler.affinity import required_fits
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import networking_v1_pb2 as networking
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 POLICY_DELAY_S = 0.5
 """A policy that denies everything is often applied just before those with the exceptions."""

@@ -1,22 +1,19 @@
-"""``python -m control.envtest``: the ``kube-apiserver`` of ``ctl envtest``."""
+"""``python -m knarr.control.envtest``: the ``kube-apiserver`` of ``ctl envtest``."""
 
 import gc
 import os
 import sys
-from pathlib import Path
-from runpy import run_path
 
-from control.envtest import flags
-from control.envtest.report import report
+from knarr.control.envtest import flags
+from knarr.control.envtest.report import report
 
 
 def main() -> None:
     """Serve until SIGTERM. envtest first runs ``--help``, so the server is imported only after the flags are parsed."""
     args, warnings = flags.parse(sys.argv[1:])
-    run_path(str(Path(__file__).parents[2] / "knarr/installation/shadowing.py"))["check"]("protos", "raftstore")
     gc.disable()  # imports create no garbage
     _import_aiohttp()
-    from control.envtest.server import serve
+    from knarr.control.envtest.server import serve
     from knarr.processes.process import configure_logging, run
 
     gc.freeze()

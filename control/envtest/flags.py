@@ -7,8 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
-from control.apiserver.admission import plugins
-from control.envtest.unimplemented import DEFAULT_ONLY, IGNORED, INERT_PLUGINS, REFUSED_PLUGINS, WARNED
+from knarr.control.apiserver.admission import plugins
+from knarr.control.envtest.unimplemented import DEFAULT_ONLY, IGNORED, INERT_PLUGINS, REFUSED_PLUGINS, WARNED
 from knarr.formats.units import parse_duration
 from knarr.installation.release import KUBERNETES_MINOR
 

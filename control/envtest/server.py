@@ -8,12 +8,12 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network
 
-from control.api.admission.normalization import FEATURE_GATES
-from control.apiserver import main as apiserver
-from control.apiserver.auth.issuer import ISSUER
-from control.envtest.flags import ETCD_PREFIX, changed_flags, select_controllers, select_gates
-from control.envtest.report import report
-from control.envtest.unimplemented import IGNORED
+from knarr.control.api.admission.normalization import FEATURE_GATES
+from knarr.control.apiserver import main as apiserver
+from knarr.control.apiserver.auth.issuer import ISSUER
+from knarr.control.envtest.flags import ETCD_PREFIX, changed_flags, select_controllers, select_gates
+from knarr.control.envtest.report import report
+from knarr.control.envtest.unimplemented import IGNORED
 from knarr.rpc.tls import TLS
 
 log = logging.getLogger(__name__)
@@ -31,7 +31,7 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
     options = replace(_options_of(args), enabled_gates=gates)
     if not controllers.strip():
         return await apiserver.serve_options(options)
-    from control.controllers.main import SELECTABLE  # most suites need none of these modules
+    from knarr.control.controllers.main import SELECTABLE  # most suites need none of these modules
 
     try:
         selected = select_controllers(controllers, (*apiserver.CONTROLLERS, *SELECTABLE))
@@ -75,9 +75,9 @@ def _options_of(args: argparse.Namespace) -> apiserver.Options:
 
 
 async def _run_controllers(address: str, names: Collection[str], ready: asyncio.Event) -> None:
-    from control.client import Client
-    from control.controllers.controller import Environment
-    from control.controllers.main import SELECTABLE, run_controllers
+    from knarr.control.client import Client
+    from knarr.control.controllers.controller import Environment
+    from knarr.control.controllers.main import SELECTABLE, run_controllers
 
     await ready.wait()
     async with Client(address, field_manager="kube-controller-manager") as client:

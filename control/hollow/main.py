@@ -1,4 +1,4 @@
-"""``python -m control hollow``: many nodes in one process, whose pods run no containers."""
+"""``python -m knarr.control hollow``: many nodes in one process, whose pods run no containers."""
 
 import argparse
 import asyncio
@@ -6,20 +6,20 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
-from control.api.cluster.nodes import HOLLOW
-from control.client import Client, Informer
-from control.client.events import EventRecorder
-from control.client.flags import add_client_flags, client_of
-from control.hollow.node import HollowNode, HollowReporter, ReportPacing
-from control.hollow.provisioner import HollowProvisioner
-from control.hollow.runtime import HollowRuntime, addresses_in
-from control.kubelet.decisions.cri_config import Node
-from control.kubelet.node.machine import Machine, parse_capacity, with_capacity
-from control.kubelet.node.nodestatus import Identity
-from control.kubelet.shared_state import Services
 from knarr.concurrency.tasks import start_task
+from knarr.control.api.cluster.nodes import HOLLOW
+from knarr.control.client import Client, Informer
+from knarr.control.client.events import EventRecorder
+from knarr.control.client.flags import add_client_flags, client_of
+from knarr.control.hollow.node import HollowNode, HollowReporter, ReportPacing
+from knarr.control.hollow.provisioner import HollowProvisioner
+from knarr.control.hollow.runtime import HollowRuntime, addresses_in
+from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.control.kubelet.node.machine import Machine, parse_capacity, with_capacity
+from knarr.control.kubelet.node.nodestatus import Identity
+from knarr.control.kubelet.shared_state import Services
+from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.rpc.serving import new_server, running
-from protos.k8s import core_v1_pb2 as core
 
 FIRST_ADDRESS, ADDRESSES_PER_NODE = 0xC6120000, 128
 """The pods' addresses: 198.18.0.0/15, which is reserved for such tests (RFC 2544), and each node's share of it."""

@@ -8,16 +8,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from control.client import Informer, errors
-from control.hollow.runtime import HollowExecutor, HollowProber, HollowRuntime
-from control.kubelet.decisions.admission import rejection
-from control.kubelet.decisions.plan import View
-from control.kubelet.decisions.state import PodRuntime
-from control.kubelet.node.machine import Machine
-from control.kubelet.node.nodestatus import STATUS_EVERY_S, Identity, NodeReporter, node_allocatable
-from control.kubelet.shared_state import Services
-from control.kubelet.worker import PodWorker
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Informer, errors
+from knarr.control.hollow.runtime import HollowExecutor, HollowProber, HollowRuntime
+from knarr.control.kubelet.decisions.admission import rejection
+from knarr.control.kubelet.decisions.plan import View
+from knarr.control.kubelet.decisions.state import PodRuntime
+from knarr.control.kubelet.node.machine import Machine
+from knarr.control.kubelet.node.nodestatus import STATUS_EVERY_S, Identity, NodeReporter, node_allocatable
+from knarr.control.kubelet.shared_state import Services
+from knarr.control.kubelet.worker import PodWorker
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -3,10 +3,10 @@
 from collections.abc import Container
 from pathlib import Path
 
-from control.client import Client
-from control.client.events import EventRecorder
-from control.kubelet.storage.provisioner import Provisioner
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client
+from knarr.control.client.events import EventRecorder
+from knarr.control.kubelet.storage.provisioner import Provisioner
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 class HollowProvisioner(Provisioner):

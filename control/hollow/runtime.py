@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import count
 
-from control.kubelet.decisions.actions import (
+from knarr.control.kubelet.decisions.actions import (
     Action,
     FinishPod,
     PullImage,
@@ -20,15 +20,15 @@ from control.kubelet.decisions.actions import (
     StopContainer,
     StopSandbox,
 )
-from control.kubelet.decisions.plan import spec_hash
-from control.kubelet.decisions.qos import limits_of
-from control.kubelet.decisions.restart import is_sidecar
-from control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
-from control.kubelet.execute import Executor
-from control.kubelet.probing.probes import Prober, ProbeResult
-from control.kubelet.shared_state import PodState
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.plan import spec_hash
+from knarr.control.kubelet.decisions.qos import limits_of
+from knarr.control.kubelet.decisions.restart import is_sidecar
+from knarr.control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
+from knarr.control.kubelet.execute import Executor
+from knarr.control.kubelet.probing.probes import Prober, ProbeResult
+from knarr.control.kubelet.shared_state import PodState
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NAME, VERSION = "hollow", "1"
 FOREVER = re.compile(r"\b(while|until|infinity)\b")
@@ -45,11 +45,11 @@ class HollowRuntime:
         self._ids = count(1)
 
     async def version(self) -> cri.VersionResponse:
-        """See ``control.kubelet.cri.runtime``."""
+        """See ``knarr.control.kubelet.cri.runtime``."""
         return cri.VersionResponse(runtime_name=NAME, runtime_version=VERSION)
 
     async def status(self) -> cri.StatusResponse:
-        """See ``control.kubelet.cri.runtime``. It is always healthy."""
+        """See ``knarr.control.kubelet.cri.runtime``. It is always healthy."""
         return cri.StatusResponse()
 
     async def call(self, name: str, request: object, timeout_s: float | None = None) -> None:

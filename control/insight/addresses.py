@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from control.insight.cluster_view import ClusterView
-from control.insight.configuration import variables
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.configuration import variables
+from knarr.protos.k8s import core_v1_pb2 as core
 
 HOST = r"(?P<host>[a-z0-9][-a-z0-9_.]{0,252})"
 PORT = r"(?P<port>\d{1,5})\b"

@@ -3,11 +3,11 @@
 import re
 from shlex import quote
 
-from control.api.meta import ApiObject
-from control.api.pods import resources
-from control.insight import remedies
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import NAME, Finding, join_names, namespace_flag, object_arg
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.pods import resources
+from knarr.control.insight import remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import NAME, Finding, join_names, namespace_flag, object_arg
 
 WEBHOOKS = ("ValidatingWebhookConfiguration", "MutatingWebhookConfiguration")
 AMOUNTS = r"((?:[-\w./]+=\d+(?:\.\d+)?(?:[KMGTPE]i|[mkMGTPE])?(?:,(?=\S))?)+)"

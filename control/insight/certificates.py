@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from shlex import quote
 
-from control.api.networking.hostnames import patterns_of
-from control.api.networking.ingress import certificate_problem
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Step, flag_for, join_names
-from protos.k8s.core_v1_pb2 import Secret
+from knarr.control.api.networking.hostnames import patterns_of
+from knarr.control.api.networking.ingress import certificate_problem
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Step, flag_for, join_names
+from knarr.protos.k8s.core_v1_pb2 import Secret
 
 
 def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], cluster: ClusterView) -> None:

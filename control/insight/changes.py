@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.serialization.encode import without_managed_fields
+from knarr.control.api.serialization.encode import without_managed_fields
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 CHANGES_MAX = 12
 """The maximum number of changes that are listed; the rest are counted."""

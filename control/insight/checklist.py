@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.insight.formatting import Step, because, build_response, kind_name, sentence
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.formatting import Step, because, build_response, kind_name, sentence
+from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 
 class Issue(NamedTuple):

@@ -3,17 +3,17 @@
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from control.api import meta
-from control.api.gateway import names as gateway_api
-from control.api.kind import Kind
-from control.api.kinds import KNOWN, Kinds
-from control.api.meta import ApiObject
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr.insight_pb2 import ObjectRef
-from protos.knarr.stream_pb2 import ContainerRef, LogRequest
+from knarr.control.api import meta
+from knarr.control.api.gateway import names as gateway_api
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import KNOWN, Kinds
+from knarr.control.api.meta import ApiObject
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr.insight_pb2 import ObjectRef
+from knarr.protos.knarr.stream_pb2 import ContainerRef, LogRequest
 
 if TYPE_CHECKING:
-    from protos.knarr.node_pb2 import Caller, InspectResponse, ProbeResponse, Socket
+    from knarr.protos.knarr.node_pb2 import Caller, InspectResponse, ProbeResponse, Socket
 
 Read = Callable[[Kind, str], Sequence[Any] | None]
 """Returns the objects of a kind in a namespace ("" is all); None if the caller may not read them."""

@@ -9,14 +9,14 @@ from difflib import get_close_matches
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.insight import remedies
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, because, join_names
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight import remedies
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Finding, because, join_names
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.knarr.node_pb2 import InspectResponse
+    from knarr.protos.knarr.node_pb2 import InspectResponse
 
 PLURALS = {"ConfigMap": "configmaps", "Secret": "secrets"}
 

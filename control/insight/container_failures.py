@@ -5,16 +5,16 @@ These explanations use data from the node: the tail of a log, and the listening 
 
 import re
 
-from control.api.pods import resources
-from control.api.pods.restarts import should_restart
-from control.insight import configuration, logs, probes, remedies
-from control.insight.checklist import Checklist, attach_log
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Step, amount, build_response, count, error_line, sentence
-from control.insight.probes import RECENT_S
-from control.insight.shared.programs import shell_script
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.pods import resources
+from knarr.control.api.pods.restarts import should_restart
+from knarr.control.insight import configuration, logs, probes, remedies
+from knarr.control.insight.checklist import Checklist, attach_log
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Step, amount, build_response, count, error_line, sentence
+from knarr.control.insight.probes import RECENT_S
+from knarr.control.insight.shared.programs import shell_script
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 SIGNALS = {
     1: "SIGHUP",

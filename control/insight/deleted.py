@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from control.api.meta import ApiObject
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import because, build_response, kind_name, namespace_flag, object_arg, sentence
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.meta import ApiObject
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import because, build_response, kind_name, namespace_flag, object_arg, sentence
+from knarr.protos.knarr import insight_pb2 as pb
 
 SYSTEM_USERS = {
     "system:kube-controller-manager": "the cluster's controllers",

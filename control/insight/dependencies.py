@@ -6,16 +6,16 @@ No name is looked up in DNS. If a complaint names no host, the hosts in the cont
 from collections.abc import Sequence
 from difflib import get_close_matches
 
-from control.api.meta import ApiObject
-from control.api.networking.precedence import find_port
-from control.controllers.network.target_ports import target_port
-from control.insight import addresses, network_policies, progress, remedies
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.endpoints import ready_pods
-from control.insight.formatting import Finding, join_names, namespace_flag, object_arg
-from control.insight.sockets import port_problem
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.networking.precedence import find_port
+from knarr.control.controllers.network.target_ports import target_port
+from knarr.control.insight import addresses, network_policies, progress, remedies
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.endpoints import ready_pods
+from knarr.control.insight.formatting import Finding, join_names, namespace_flag, object_arg
+from knarr.control.insight.sockets import port_problem
+from knarr.protos.k8s import core_v1_pb2 as core
 
 LOOPBACK = ("localhost", "127.0.0.1")
 OWN_LOOPBACK = "in a pod, localhost is the pod itself"

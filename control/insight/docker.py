@@ -7,15 +7,15 @@ import re
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
-from control.insight import addresses, logs
-from control.insight.checklist import Checklist, Issue, attach_log, describe_checks
-from control.insight.container_failures import EXIT_CODES, SIGNALS
-from control.insight.dependencies import LOOPBACK
-from control.insight.docker_subject import Container, DockerSubject
-from control.insight.formatting import Finding, Step, amount, because, count, error_line, join_names, sentence
-from control.insight.progress import REACTION_S
-from control.insight.shared import causes, files, programs
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight import addresses, logs
+from knarr.control.insight.checklist import Checklist, Issue, attach_log, describe_checks
+from knarr.control.insight.container_failures import EXIT_CODES, SIGNALS
+from knarr.control.insight.dependencies import LOOPBACK
+from knarr.control.insight.docker_subject import Container, DockerSubject
+from knarr.control.insight.formatting import Finding, Step, amount, because, count, error_line, join_names, sentence
+from knarr.control.insight.progress import REACTION_S
+from knarr.control.insight.shared import causes, files, programs
+from knarr.protos.knarr import insight_pb2 as pb
 
 STOPPED_CODES = (0, 130, 137, 143)
 """The exit codes of a program that completes, or that is stopped by the user."""

@@ -5,11 +5,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from shlex import quote
 
-from control.insight.formatting import Finding, Step
-from control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
 from knarr.containers.docker_responses import ContainerDetails, ContainerState, Endpoint, ImageConfig
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr.node_pb2 import DeniedFile, InspectResponse
+from knarr.control.insight.formatting import Finding, Step
+from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr.node_pb2 import DeniedFile, InspectResponse
 
 COMPOSE = "com.docker.compose"
 TMPFS = "a tmpfs"

@@ -3,13 +3,13 @@
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 
-from control.api import meta
-from control.api.formats.selectors import from_labels
-from control.controllers.network.target_ports import ports_of, serves
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import because, join_names
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_labels
+from knarr.control.controllers.network.target_ports import ports_of, serves
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import because, join_names
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 
 def selected_pods(service: core.Service, cluster: ClusterView) -> list[core.Pod]:

@@ -6,14 +6,14 @@ from difflib import get_close_matches
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from control.api.formats import times
-from control.api.kinds import by_class, type_name
-from control.api.pods.resources import text_of
-from protos.k8s.meta_v1_pb2 import MicroTime, Time
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.formats import times
+from knarr.control.api.kinds import by_class, type_name
+from knarr.control.api.pods.resources import text_of
+from knarr.protos.k8s.meta_v1_pb2 import MicroTime, Time
+from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 Step = tuple[str, str]
 """A command to try next, and its purpose. Uppercase words are placeholders for the user to replace."""

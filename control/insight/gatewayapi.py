@@ -7,12 +7,12 @@ permissions, and holds for the GatewayClasses of any controller.
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from control.api import meta
-from control.api.gateway import fields, names
-from control.api.gateway.references import Reference, intersect
-from control.api.gateway.status import status_of
-from control.api.kinds import type_name
-from control.api.meta import ApiObject
+from knarr.control.api import meta
+from knarr.control.api.gateway import fields, names
+from knarr.control.api.gateway.references import Reference, intersect
+from knarr.control.api.gateway.status import status_of
+from knarr.control.api.kinds import type_name
+from knarr.control.api.meta import ApiObject
 
 RESOURCES = {"GatewayClass": names.CLASSES, "Gateway": names.GATEWAYS, **names.ROUTES}
 """The resources that are explained, by kind."""

@@ -5,15 +5,15 @@ from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 from shlex import quote
 
-from control.api import meta
-from control.api.gateway import names
-from control.api.gateway.references import Reference
-from control.api.meta import ApiObject
-from control.api.networking.ingress import certificate_problem
-from control.insight import certificates, remedies
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import (
+from knarr.control.api import meta
+from knarr.control.api.gateway import names
+from knarr.control.api.gateway.references import Reference
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.networking.ingress import certificate_problem
+from knarr.control.insight import certificates, remedies
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import (
     Step,
     ago,
     because,
@@ -24,7 +24,7 @@ from control.insight.formatting import (
     object_arg,
     sentence,
 )
-from control.insight.gatewayapi import (
+from knarr.control.insight.gatewayapi import (
     Listener,
     Status,
     addresses_of,
@@ -34,9 +34,9 @@ from control.insight.gatewayapi import (
     service_key,
     spec_of,
 )
-from control.insight.listeners import check_connection, listen_failures
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.listeners import check_connection, listen_failures
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 
 def check_freshness(status: Status, controller: str, scope: str = "") -> Issue | None:

@@ -4,12 +4,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from control.api import meta
-from control.api.storage import claims
-from control.controllers.storage.claims import plan
-from control.insight import progress, remedies
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import (
+from knarr.control.api import meta
+from knarr.control.api.storage import claims
+from knarr.control.controllers.storage.claims import plan
+from knarr.control.insight import progress, remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import (
     Finding,
     ago,
     because,
@@ -21,8 +21,8 @@ from control.insight.formatting import (
     object_arg,
     sentence,
 )
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 LEASES = "kube-node-lease"
 BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from control.api import meta
-from control.api.networking.hostnames import patterns_of
-from control.api.networking.ingress import (
+from knarr.control.api import meta
+from knarr.control.api.networking.hostnames import patterns_of
+from knarr.control.api.networking.ingress import (
     CLASS,
     NAME,
     NAMESPACE,
@@ -16,17 +16,23 @@ from control.api.networking.ingress import (
     class_of,
     is_served,
 )
-from control.api.networking.ingress_annotations import NGINX, AccessError, access_of, ignored_annotations, restrictions
-from control.api.networking.precedence import PROTOCOLS, REWRITE, backend_protocol, find_port, path_match
-from control.insight import certificates, listeners, progress, services, shadowing
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, Step, build_response, join_names, namespace_flag, object_arg
-from control.insight.protocols import Request
-from control.insight.remedies import set_field
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import Ingress, IngressServiceBackend
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.networking.ingress_annotations import (
+    NGINX,
+    AccessError,
+    access_of,
+    ignored_annotations,
+    restrictions,
+)
+from knarr.control.api.networking.precedence import PROTOCOLS, REWRITE, backend_protocol, find_port, path_match
+from knarr.control.insight import certificates, listeners, progress, services, shadowing
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Finding, Step, build_response, join_names, namespace_flag, object_arg
+from knarr.control.insight.protocols import Request
+from knarr.control.insight.remedies import set_field
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressServiceBackend
+from knarr.protos.knarr import insight_pb2 as pb
 
 PATHS_MAX = 20
 """The maximum number of paths for which a request is sent."""

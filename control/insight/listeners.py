@@ -3,12 +3,12 @@
 import re
 from collections.abc import Collection, Iterator
 
-from control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE
-from control.insight import progress
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, ago
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE
+from knarr.control.insight import progress
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Finding, ago
+from knarr.protos.k8s import core_v1_pb2 as core
 
 LISTEN_FAILURES_S = 75
 """A proxy repeats its PortInUse or ListenFailed event every 30 seconds, so an older one no longer applies."""

@@ -7,13 +7,13 @@ import re
 from collections.abc import Sequence
 from itertools import groupby
 
-from control.insight import addresses, configuration, dependencies, remedies, spec_checks, spec_mistakes
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding
-from control.insight.pod_subject import PodSubject
-from control.insight.shared import causes, files
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight import addresses, configuration, dependencies, remedies, spec_checks, spec_mistakes
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Finding
+from knarr.control.insight.pod_subject import PodSubject
+from knarr.control.insight.shared import causes, files
+from knarr.protos.k8s import core_v1_pb2 as core
 
 LINES_MAX = 10
 LINE_MAX = 200

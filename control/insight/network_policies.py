@@ -5,16 +5,16 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import Any
 
-from control.api.formats.selectors import from_message
-from control.api.meta import ApiObject
-from control.api.networking.isolation import Isolation, isolate
-from control.controllers.network.target_ports import serves, target_port
-from control.insight import addresses
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, because, count, join_names, namespace_flag, object_arg
+from knarr.control.api.formats.selectors import from_message
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.networking.isolation import Isolation, isolate
+from knarr.control.controllers.network.target_ports import serves, target_port
+from knarr.control.insight import addresses
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Finding, because, count, join_names, namespace_flag, object_arg
 from knarr.network import ranges
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 CLIENTS_MAX = 100
 """How many of the denied pods are searched for a reference to the Service."""

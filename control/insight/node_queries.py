@@ -4,14 +4,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
-from control.api import errors, meta
-from control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
-from control.insight.cluster_view import ABSENT, ClusterView, NodeQuery
-from protos.k8s.core_v1_pb2 import Node, Service
-from protos.knarr import node_pb2, stream_pb2
+from knarr.control.api import errors, meta
+from knarr.control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
+from knarr.control.insight.cluster_view import ABSENT, ClusterView, NodeQuery
+from knarr.protos.k8s.core_v1_pb2 import Node, Service
+from knarr.protos.knarr import node_pb2, stream_pb2
 
 if TYPE_CHECKING:
-    from protos.calls_pb2 import NodeCall
+    from knarr.protos.calls_pb2 import NodeCall
 
 QUERY_TIMEOUT_S = 3.0
 """Timeout for one round of queries, in seconds."""

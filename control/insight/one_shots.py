@@ -2,13 +2,13 @@
 
 from typing import Any
 
-from control.api.pods.annotations import KEEP_COMPLETED
-from control.insight.cluster_view import ClusterView
-from control.insight.endpoints import selected_pods
-from control.insight.formatting import build_response, builtin_kind
-from control.insight.workloads import pods_of
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.pods.annotations import KEEP_COMPLETED
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.endpoints import selected_pods
+from knarr.control.insight.formatting import build_response, builtin_kind
+from knarr.control.insight.workloads import pods_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 
 def why_completed(obj: Any, cluster: ClusterView) -> pb.WhyResponse | None:

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from control.api.formats.times import parse_rfc3339
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.formats.times import parse_rfc3339
+from knarr.protos.knarr import insight_pb2 as pb
 
 PATH = "/v1/traces"
 """The path at which a collector accepts traces, relative to its URL."""

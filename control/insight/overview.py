@@ -3,14 +3,14 @@
 from collections.abc import Iterator
 from typing import Any
 
-from control.api import meta
-from control.api.gateway import names as gateway_api
-from control.insight import remedies, workloads
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import because, count, is_noteworthy, join_names, kind_name
-from control.insight.tree import REPLICATED_KINDS, state_of
-from control.insight.why import explain_with_causes
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import meta
+from knarr.control.api.gateway import names as gateway_api
+from knarr.control.insight import remedies, workloads
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import because, count, is_noteworthy, join_names, kind_name
+from knarr.control.insight.tree import REPLICATED_KINDS, state_of
+from knarr.control.insight.why import explain_with_causes
+from knarr.protos.knarr import insight_pb2 as pb
 
 PLURALS = (
     *("nodes", *remedies.OWNERS.values(), "pods"),

@@ -4,15 +4,15 @@ from posixpath import basename
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from control.api.storage import claims
-from control.insight import configuration, portability, remedies
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, Step
-from control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.storage import claims
+from knarr.control.insight import configuration, portability, remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Finding, Step
+from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.knarr.node_pb2 import DeniedFile, InspectResponse
+    from knarr.protos.knarr.node_pb2 import DeniedFile, InspectResponse
 
 READ_ONLY_SOURCES = ("configMap", "secret", "downwardAPI", "projected")
 GROUP_OWNED_SOURCES = (*READ_ONLY_SOURCES, "emptyDir")

@@ -5,10 +5,10 @@ The kubelet records its decisions in the pod's status and events, and this modul
 
 import re
 
-from control.api import meta
-from control.api.formats import times
-from control.api.pods import crash_loops, resources
-from control.insight import (
+from knarr.control.api import meta
+from knarr.control.api.formats import times
+from knarr.control.api.pods import crash_loops, resources
+from knarr.control.insight import (
     configuration,
     container_failures,
     dependencies,
@@ -18,10 +18,10 @@ from control.insight import (
     progress,
     remedies,
 )
-from control.insight.checklist import Checklist, Issue, attach_log
-from control.insight.cluster_view import ClusterView
-from control.insight.endpoints import traffic
-from control.insight.formatting import (
+from knarr.control.insight.checklist import Checklist, Issue, attach_log
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.endpoints import traffic
+from knarr.control.insight.formatting import (
     Step,
     ago,
     because,
@@ -32,11 +32,11 @@ from control.insight.formatting import (
     object_arg,
     sentence,
 )
-from control.insight.generic import pinned_claim
-from control.insight.scheduling import Placement
-from control.insight.start_failures import why_stuck
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.generic import pinned_claim
+from knarr.control.insight.scheduling import Placement
+from knarr.control.insight.start_failures import why_stuck
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 NORMAL_WAITING_REASONS = (*progress.NORMAL_WAITING_REASONS, "CrashLoopBackOff")
 """The reasons of a waiting container that do not indicate a failure to start."""

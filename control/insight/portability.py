@@ -9,16 +9,16 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from control.api.meta import ApiObject
-from control.api.storage import claims
-from control.api.support import portability
-from control.api.support.portability import DNS_NAMESPACE, DNS_PORT
-from control.insight import network_policies, remedies
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Step, because, kind_name
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import networking_v1_pb2 as networking
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.storage import claims
+from knarr.control.api.support import portability
+from knarr.control.api.support.portability import DNS_NAMESPACE, DNS_PORT
+from knarr.control.insight import network_policies, remedies
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Step, because, kind_name
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import networking_v1_pb2 as networking
 
 
 def check_pod(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:

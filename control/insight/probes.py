@@ -4,11 +4,11 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
-from control.insight import remedies
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, Step, error_line, join_names
-from control.insight.sockets import open_ports, port_problem
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight import remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Finding, Step, error_line, join_names
+from knarr.control.insight.sockets import open_ports, port_problem
+from knarr.protos.k8s import core_v1_pb2 as core
 
 RECENT_S = 60
 """How long a probe failure is considered recent, in seconds."""

@@ -7,14 +7,14 @@ which the same state is a problem. Only a wait that ``ctl dev`` has announced ha
 from collections.abc import Iterable
 from typing import Any
 
-from control.api import meta
-from control.api.formats.selectors import from_labels
-from control.api.meta import ApiObject
-from control.insight.cluster_view import ClusterView
-from control.insight.endpoints import selected_pods
-from control.insight.formatting import Step, build_response, kind_name, namespace_flag, sentence
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_labels
+from knarr.control.api.meta import ApiObject
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.endpoints import selected_pods
+from knarr.control.insight.formatting import Step, build_response, kind_name, namespace_flag, sentence
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 WAITING = "knarr.dev/waiting"
 """The annotation with which ``ctl dev`` says why it holds an object back: "waiting for db to be healthy"."""

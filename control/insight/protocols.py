@@ -4,18 +4,18 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple
 
-from control.api.networking.precedence import H2C
-from control.controllers.network.target_ports import target_port
-from control.insight import logs, remedies
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Step, because
-from control.insight.pod_subject import PodSubject
-from control.insight.shared.files import check_mounts
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.networking.precedence import H2C
+from knarr.control.controllers.network.target_ports import target_port
+from knarr.control.insight import logs, remedies
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Step, because
+from knarr.control.insight.pod_subject import PodSubject
+from knarr.control.insight.shared.files import check_mounts
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.knarr.node_pb2 import ProbeResponse
+    from knarr.protos.knarr.node_pb2 import ProbeResponse
 
 NAMES = {"http": "plain HTTP", "https": "HTTPS", "h2c": "HTTP/2 without TLS (gRPC)", "h2": "HTTP/2 over TLS"}
 APP_PROTOCOLS = {"http": "http", "https": "https", "h2c": H2C, "h2": "https"}

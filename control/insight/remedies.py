@@ -4,11 +4,11 @@ import json
 from shlex import quote
 from typing import Any
 
-from control.api import meta
-from control.api.meta import ApiObject
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Step, kind_name, namespace_flag, object_arg
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Step, kind_name, namespace_flag, object_arg
+from knarr.protos.k8s import core_v1_pb2 as core
 
 OWNERS = {
     kind: f"{kind.lower()}s"

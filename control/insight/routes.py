@@ -4,16 +4,16 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 from functools import partial
 
-from control.api.gateway import names
-from control.api.gateway.precedence import backend_protocol
-from control.api.meta import ApiObject
-from control.api.networking.precedence import find_port
-from control.insight import protocols, shadowing
-from control.insight import services as service_insight
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Step, because, join_names, namespace_flag, object_arg
-from control.insight.gatewayapi import (
+from knarr.control.api.gateway import names
+from knarr.control.api.gateway.precedence import backend_protocol
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.networking.precedence import find_port
+from knarr.control.insight import protocols, shadowing
+from knarr.control.insight import services as service_insight
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Step, because, join_names, namespace_flag, object_arg
+from knarr.control.insight.gatewayapi import (
     Backend,
     Parent,
     Rule,
@@ -29,7 +29,7 @@ from control.insight.gatewayapi import (
     rules_of,
     spec_of,
 )
-from control.insight.gateways import (
+from knarr.control.insight.gateways import (
     check_freshness,
     check_listener,
     controller_of,
@@ -37,10 +37,10 @@ from control.insight.gateways import (
     gateway_issues,
     grant_step,
 )
-from control.insight.remedies import set_field
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.core_v1_pb2 import ServicePort
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.remedies import set_field
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.core_v1_pb2 import ServicePort
+from knarr.protos.knarr import insight_pb2 as pb
 
 ROUTES_MAX = 10
 """The maximum number of routes of a Gateway to check."""

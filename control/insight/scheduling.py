@@ -6,13 +6,13 @@ from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
-from control.api import meta
-from control.api.codec import to_json
-from control.api.pods import resources
-from control.api.storage import claims
-from control.insight import remedies
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import (
+from knarr.control.api import meta
+from knarr.control.api.codec import to_json
+from knarr.control.api.pods import resources
+from knarr.control.api.storage import claims
+from knarr.control.insight import remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import (
     Step,
     amount,
     because,
@@ -23,17 +23,17 @@ from control.insight.formatting import (
     sentence,
     similar_names,
 )
-from control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
-from control.scheduler.decision import Decision, Verdict, decide, inter_pod_constraints
-from control.scheduler.filters import FILTERS, node_affinity
-from control.scheduler.preemption import plan_preemption
-from control.scheduler.scores import SCORES
-from control.scheduler.storage import NO_STORAGE, storage_of
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
+from knarr.control.scheduler.decision import Decision, Verdict, decide, inter_pod_constraints
+from knarr.control.scheduler.filters import FILTERS, node_affinity
+from knarr.control.scheduler.preemption import plan_preemption
+from knarr.control.scheduler.scores import SCORES
+from knarr.control.scheduler.storage import NO_STORAGE, storage_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
-    from control.scheduler.devices.claims import PodClaims
+    from knarr.control.scheduler.devices.claims import PodClaims
 
 SCORE_DESCRIPTIONS = {
     "NodeResourcesFit": "free CPU and memory",
@@ -121,8 +121,8 @@ class Placement:
         return replace(record_of(self.pod), storage=storage, neighbors=neighbors, claimed=claimed)
 
     def _device_claims(self) -> "PodClaims":
-        from control.scheduler.devices.claims import pod_claims_of, taken_by
-        from control.scheduler.devices.inventory import inventory_of
+        from knarr.control.scheduler.devices.claims import pod_claims_of, taken_by
+        from knarr.control.scheduler.devices.inventory import inventory_of
 
         key = f"{self.pod.metadata.namespace}/"
         return pod_claims_of(

@@ -3,17 +3,17 @@
 import re
 from collections.abc import Sequence
 
-from control.api import meta
-from control.api.formats.selectors import from_labels, from_message
-from control.api.meta import ApiObject
-from control.insight import portability, remedies
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Step, because, count, join_names, kind_name, namespace_flag, object_arg
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import networking_v1_pb2 as networking
-from protos.k8s.policy_v1_pb2 import PodDisruptionBudget
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_labels, from_message
+from knarr.control.api.meta import ApiObject
+from knarr.control.insight import portability, remedies
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Step, because, count, join_names, kind_name, namespace_flag, object_arg
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import networking_v1_pb2 as networking
+from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget
+from knarr.protos.knarr import insight_pb2 as pb
 
 RELEASE_LABELS = ("app.kubernetes.io/instance", "release")
 GENERATED_LABELS = ("pod-template-hash", "controller-revision-hash", "pod-template-generation")

@@ -6,18 +6,18 @@ from collections.abc import Iterable, Iterator, Sequence
 from difflib import get_close_matches
 from shlex import quote
 
-from control.api import meta
-from control.api.cluster.events import REFUSED
-from control.api.formats.selectors import from_labels
-from control.api.gateway.names import is_gateway_service
-from control.api.meta import ApiObject
-from control.controllers.network.target_ports import serves, target_port
-from control.insight import listeners, network_policies, portability, progress, protocols, remedies, selectors
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.dependencies import missing_service
-from control.insight.endpoints import describe_near_match, exclusion_reason, ready_pods, selected_pods
-from control.insight.formatting import (
+from knarr.control.api import meta
+from knarr.control.api.cluster.events import REFUSED
+from knarr.control.api.formats.selectors import from_labels
+from knarr.control.api.gateway.names import is_gateway_service
+from knarr.control.api.meta import ApiObject
+from knarr.control.controllers.network.target_ports import serves, target_port
+from knarr.control.insight import listeners, network_policies, portability, progress, protocols, remedies, selectors
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.dependencies import missing_service
+from knarr.control.insight.endpoints import describe_near_match, exclusion_reason, ready_pods, selected_pods
+from knarr.control.insight.formatting import (
     Step,
     ago,
     because,
@@ -30,12 +30,12 @@ from control.insight.formatting import (
     sentence,
     similar_names,
 )
-from control.insight.pods import why_pod
-from control.insight.remedies import set_field
-from control.insight.sockets import open_ports, port_problem
-from control.insight.workloads import why_starting, why_workload
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.pods import why_pod
+from knarr.control.insight.remedies import set_field
+from knarr.control.insight.sockets import open_ports, port_problem
+from knarr.control.insight.workloads import why_starting, why_workload
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 EXAMINED_MAX = 6
 """The maximum number of pods of a service that are checked."""

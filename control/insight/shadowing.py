@@ -7,17 +7,17 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from control.api import meta
-from control.api.gateway.gateways import resolve_gateways
-from control.api.gateway.precedence import RouteMatch, host_pattern, ordered_matches
-from control.api.gateway.routes import Parent, Route, attach_routes
-from control.api.meta import ApiObject
-from control.api.networking.hostnames import most_specific
-from control.api.networking.precedence import IngressPath, default_ingress, ordered_paths, served_ingresses
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import kind_name, namespace_flag, object_arg
-from protos.k8s.networking_v1_pb2 import Ingress
+from knarr.control.api import meta
+from knarr.control.api.gateway.gateways import resolve_gateways
+from knarr.control.api.gateway.precedence import RouteMatch, host_pattern, ordered_matches
+from knarr.control.api.gateway.routes import Parent, Route, attach_routes
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.networking.hostnames import most_specific
+from knarr.control.api.networking.precedence import IngressPath, default_ingress, ordered_paths, served_ingresses
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import kind_name, namespace_flag, object_arg
+from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 CHECK = "route precedence"
 ONLY_ROOT = {"type": "Exact", "value": "/"}

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import join_names
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import join_names
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def open_ports(pod: core.Pod, protocol: str, cluster: ClusterView) -> list[int]:

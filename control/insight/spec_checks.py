@@ -7,11 +7,11 @@ import re
 from collections.abc import Iterator
 from posixpath import basename
 
-from control.insight import addresses, remedies
-from control.insight.cluster_view import ClusterView
-from control.insight.configuration import mounted_files, variables
-from control.insight.formatting import Finding, namespace_flag
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight import addresses, remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.configuration import mounted_files, variables
+from knarr.control.insight.formatting import Finding, namespace_flag
+from knarr.protos.k8s import core_v1_pb2 as core
 
 SHELL_REFERENCE = re.compile(r"\$\{?([A-Z_][A-Z0-9_]*)")
 REFERENCE = re.compile(r"(?<!\$)\$\(([A-Z_][A-Z0-9_]*)\)")

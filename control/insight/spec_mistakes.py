@@ -6,12 +6,12 @@ Each check needs both: the error in the log, and the setting in the spec. Neithe
 import re
 from collections.abc import Iterator, Sequence
 
-from control.insight import remedies
-from control.insight.cluster_view import ClusterView
-from control.insight.configuration import variables
-from control.insight.formatting import Finding, join_names, namespace_flag
-from control.insight.shared.settings import REJECTED_VALUE, requested_variables
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight import remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.configuration import variables
+from knarr.control.insight.formatting import Finding, join_names, namespace_flag
+from knarr.control.insight.shared.settings import REJECTED_VALUE, requested_variables
+from knarr.protos.k8s import core_v1_pb2 as core
 
 SERVICE_LINK = re.compile(r"tcp://(\d+\.\d+\.\d+\.\d+):\d+")
 REJECTED = re.compile(

@@ -7,10 +7,11 @@ import re
 from collections.abc import Callable
 from shlex import quote
 
-from control.api.storage import claims
-from control.insight import remedies
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import (
+from knarr.containers.image_names import has_host
+from knarr.control.api.storage import claims
+from knarr.control.insight import remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import (
     NAME,
     Finding,
     Step,
@@ -20,11 +21,10 @@ from control.insight.formatting import (
     sentence,
     similar_names,
 )
-from control.insight.pod_subject import PodSubject
-from control.insight.shared import programs
-from knarr.containers.image_names import has_host
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.pod_subject import PodSubject
+from knarr.control.insight.shared import programs
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 KINDS = {"configmap": ("ConfigMap", "configmap"), "secret": ("Secret", "secret generic")}
 """The kind and the arguments of ``ctl create``, by the name that the kubelet's message uses."""

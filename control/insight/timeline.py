@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 from operator import attrgetter
 
-from control.api.formats.times import format_micros
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.formats.times import format_micros
+from knarr.protos.knarr import insight_pb2 as pb
 
 COMPONENTS = {"kube-scheduler": "scheduler", "kube-controller-manager": "controllers", "node": "kubelet"}
 STARTED = "status.conditions[Ready]: False → True"

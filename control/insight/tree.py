@@ -4,21 +4,21 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from control.api import meta
-from control.api.gateway import names
-from control.api.gateway.references import Reference
-from control.api.meta import ApiObject
-from control.api.printers.pods import status_of
-from control.insight import gatewayapi, gateways, routes
-from control.insight.cluster_view import ClusterView
-from control.insight.endpoints import exclusion_reason, selected_pods
-from control.insight.formatting import builtin_kind, reference
-from control.insight.gatewayapi import gateway_kind
-from control.insight.ingresses import targets
-from control.insight.workloads import count_ready, desired_pods, pods_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import Ingress
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import meta
+from knarr.control.api.gateway import names
+from knarr.control.api.gateway.references import Reference
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.printers.pods import status_of
+from knarr.control.insight import gatewayapi, gateways, routes
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.endpoints import exclusion_reason, selected_pods
+from knarr.control.insight.formatting import builtin_kind, reference
+from knarr.control.insight.gatewayapi import gateway_kind
+from knarr.control.insight.ingresses import targets
+from knarr.control.insight.workloads import count_ready, desired_pods, pods_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.networking_v1_pb2 import Ingress
+from knarr.protos.knarr import insight_pb2 as pb
 
 REPLICATED_KINDS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
 DEPTH_MAX = 12

@@ -3,18 +3,18 @@
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from control.api import meta
-from control.api.meta import ApiObject
-from control.insight import gateways, generic, ingresses, routes, selectors, services, workloads
-from control.insight.checklist import describe_checks
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import because, builtin_kind
-from control.insight.gatewayapi import gateway_kind
-from control.insight.one_shots import why_completed
-from control.insight.pods import why_pod
-from control.insight.scheduling import Placement
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
+from knarr.control.insight import gateways, generic, ingresses, routes, selectors, services, workloads
+from knarr.control.insight.checklist import describe_checks
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import because, builtin_kind
+from knarr.control.insight.gatewayapi import gateway_kind
+from knarr.control.insight.one_shots import why_completed
+from knarr.control.insight.pods import why_pod
+from knarr.control.insight.scheduling import Placement
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 WORKLOADS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
 

@@ -6,16 +6,16 @@ The controllers record their decisions in conditions. The underlying causes are 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from control.api import meta
-from control.api.meta import ApiObject
-from control.api.printers.pods import status_of
-from control.api.storage import claims
-from control.controllers.workloads.deployment_plan import newest
-from control.insight import portability, progress, remedies
-from control.insight.admission import why_rejected
-from control.insight.checklist import Checklist, Issue
-from control.insight.cluster_view import ClusterView
-from control.insight.formatting import (
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.printers.pods import status_of
+from knarr.control.api.storage import claims
+from knarr.control.controllers.workloads.deployment_plan import newest
+from knarr.control.insight import portability, progress, remedies
+from knarr.control.insight.admission import why_rejected
+from knarr.control.insight.checklist import Checklist, Issue
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import (
     Step,
     ago,
     because,
@@ -26,12 +26,12 @@ from control.insight.formatting import (
     object_arg,
     sentence,
 )
-from control.insight.pods import why_pod
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.pods import why_pod
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 EXAMINED_MAX = 6
 """The maximum number of ready pods of a workload that are checked."""

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from control.client import errors
+from knarr.control.client import errors
 
 T = TypeVar("T")
 

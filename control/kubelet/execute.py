@@ -9,14 +9,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from control.api.pods.resources import has_pod_level
-from control.api.storage import claims
-from control.client import errors
-from control.kubelet import userns
-from control.kubelet.authorizer_lag import when_authorized
-from control.kubelet.cri.images import Backoffs, Image, credentials
-from control.kubelet.decisions import qos
-from control.kubelet.decisions.actions import (
+from knarr.concurrency.tasks import in_thread
+from knarr.containers.stop_plan import MIN_GRACE_S
+from knarr.control.api.pods.resources import has_pod_level
+from knarr.control.api.storage import claims
+from knarr.control.client import errors
+from knarr.control.kubelet import userns
+from knarr.control.kubelet.authorizer_lag import when_authorized
+from knarr.control.kubelet.cri.images import Backoffs, Image, credentials
+from knarr.control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions.actions import (
     Action,
     FinishPod,
     PullImage,
@@ -29,7 +31,7 @@ from control.kubelet.decisions.actions import (
     StopContainer,
     StopSandbox,
 )
-from control.kubelet.decisions.cri_config import (
+from knarr.control.kubelet.decisions.cri_config import (
     Inputs,
     Node,
     container_config,
@@ -40,22 +42,20 @@ from control.kubelet.decisions.cri_config import (
     volume_path,
     wants_recursion,
 )
-from control.kubelet.decisions.env import ConfigError, Sources, environment
-from control.kubelet.decisions.plan import grace_of
-from control.kubelet.decisions.resize import with_actual_pod_resources, with_actual_resources
-from control.kubelet.logs.paths import link_log, link_name, remove_log
-from control.kubelet.probing.hooks import HookFailed, describe_pre_stop, run_hook
-from control.kubelet.resizing import limit_pod, resize_container, resize_pod
-from control.kubelet.shared_state import PodState
-from control.kubelet.storage import exclusive, nfs
-from control.kubelet.storage.envfiles import read_env_files
-from control.kubelet.storage.volumes import referenced_objects, refuse_block_volumes
-from control.kubelet.tokens import Tokens
-from knarr.concurrency.tasks import in_thread
-from knarr.containers.stop_plan import MIN_GRACE_S
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.node_v1_pb2 import RuntimeClass
+from knarr.control.kubelet.decisions.env import ConfigError, Sources, environment
+from knarr.control.kubelet.decisions.plan import grace_of
+from knarr.control.kubelet.decisions.resize import with_actual_pod_resources, with_actual_resources
+from knarr.control.kubelet.logs.paths import link_log, link_name, remove_log
+from knarr.control.kubelet.probing.hooks import HookFailed, describe_pre_stop, run_hook
+from knarr.control.kubelet.resizing import limit_pod, resize_container, resize_pod
+from knarr.control.kubelet.shared_state import PodState
+from knarr.control.kubelet.storage import exclusive, nfs
+from knarr.control.kubelet.storage.envfiles import read_env_files
+from knarr.control.kubelet.storage.volumes import referenced_objects, refuse_block_volumes
+from knarr.control.kubelet.tokens import Tokens
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.node_v1_pb2 import RuntimeClass
 
 log = logging.getLogger(__name__)
 

@@ -9,23 +9,23 @@ import logging
 from dataclasses import replace
 from pathlib import Path
 
-from control.api.pods.staticpods import is_mirror
-from control.client import Client, Informer
-from control.kubelet.config.settings import DEFAULTS, Settings
-from control.kubelet.cri.pleg import Listener
-from control.kubelet.decisions.admission import check_supported, overcommits, rejection, resize_refusal
-from control.kubelet.decisions.eviction.ranking import pressure_rejection
-from control.kubelet.decisions.resize import PendingResize
-from control.kubelet.housekeeping.housekeeper import Housekeeper
-from control.kubelet.node.nodestatus import NodeReporter, node_allocatable
-from control.kubelet.shared_state import Services
-from control.kubelet.staticpods import StaticPods
-from control.kubelet.storage.provisioner import Provisioner
-from control.kubelet.worker import PodWorker
 from knarr.concurrency import clock
 from knarr.concurrency.tasks import start_task
 from knarr.containers.leniencies import Leniency
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.pods.staticpods import is_mirror
+from knarr.control.client import Client, Informer
+from knarr.control.kubelet.config.settings import DEFAULTS, Settings
+from knarr.control.kubelet.cri.pleg import Listener
+from knarr.control.kubelet.decisions.admission import check_supported, overcommits, rejection, resize_refusal
+from knarr.control.kubelet.decisions.eviction.ranking import pressure_rejection
+from knarr.control.kubelet.decisions.resize import PendingResize
+from knarr.control.kubelet.housekeeping.housekeeper import Housekeeper
+from knarr.control.kubelet.node.nodestatus import NodeReporter, node_allocatable
+from knarr.control.kubelet.shared_state import Services
+from knarr.control.kubelet.staticpods import StaticPods
+from knarr.control.kubelet.storage.provisioner import Provisioner
+from knarr.control.kubelet.worker import PodWorker
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""The kubelet's entry point, ``python -m control kubelet``: flags and wiring."""
+"""The kubelet's entry point, ``python -m knarr.control kubelet``: flags and wiring."""
 
 import argparse
 import asyncio
@@ -13,44 +13,44 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.api.security import nodecertificates
-from control.client import Informer
-from control.client.events import EventRecorder
-from control.client.flags import add_client_flags, client_of, client_tls
-from control.kubelet.api.rpc import SERVICE, NodeService
-from control.kubelet.config.settings import DEFAULTS, Settings, add_housekeeping_flags, read_settings
-from control.kubelet.config.thresholds import SettingError
-from control.kubelet.cri.built_images import is_built_by_test
-from control.kubelet.cri.cgroups import hierarchies
-from control.kubelet.cri.cpu_weights import CpuWeights
-from control.kubelet.cri.images import Images
-from control.kubelet.cri.peer_images import PeerImages
-from control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
-from control.kubelet.cri.pullrecords import PullRecords
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.cri.workload_images import WorkloadImages
-from control.kubelet.decisions.cri_config import DNS, Node, parse_resolv_conf
-from control.kubelet.decisions.hugepages import limits_hugepages
-from control.kubelet.devices.device_plugins import DevicePlugins
-from control.kubelet.devices.dra import Devices
-from control.kubelet.kubelet import Kubelet
-from control.kubelet.node.apiservers import follow
-from control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
-from control.kubelet.node.machine import parse_capacity, read_machine, with_capacity
-from control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter
-from control.kubelet.probing.http import Http
-from control.kubelet.shared_state import Services
-from control.kubelet.storage.csi.mounter import Mounter
-from control.kubelet.storage.csi.plugins import Plugins
-from control.kubelet.storage.provisioner import Provisioner
-from control.kubelet.storage.volumes import Volumes
+from knarr.control.api.security import nodecertificates
+from knarr.control.client import Informer
+from knarr.control.client.events import EventRecorder
+from knarr.control.client.flags import add_client_flags, client_of, client_tls
+from knarr.control.kubelet.api.rpc import SERVICE, NodeService
+from knarr.control.kubelet.config.settings import DEFAULTS, Settings, add_housekeeping_flags, read_settings
+from knarr.control.kubelet.config.thresholds import SettingError
+from knarr.control.kubelet.cri.built_images import is_built_by_test
+from knarr.control.kubelet.cri.cgroups import hierarchies
+from knarr.control.kubelet.cri.cpu_weights import CpuWeights
+from knarr.control.kubelet.cri.images import Images
+from knarr.control.kubelet.cri.peer_images import PeerImages
+from knarr.control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
+from knarr.control.kubelet.cri.pullrecords import PullRecords
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.cri.workload_images import WorkloadImages
+from knarr.control.kubelet.decisions.cri_config import DNS, Node, parse_resolv_conf
+from knarr.control.kubelet.decisions.hugepages import limits_hugepages
+from knarr.control.kubelet.devices.device_plugins import DevicePlugins
+from knarr.control.kubelet.devices.dra import Devices
+from knarr.control.kubelet.kubelet import Kubelet
+from knarr.control.kubelet.node.apiservers import follow
+from knarr.control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
+from knarr.control.kubelet.node.machine import parse_capacity, read_machine, with_capacity
+from knarr.control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter
+from knarr.control.kubelet.probing.http import Http
+from knarr.control.kubelet.shared_state import Services
+from knarr.control.kubelet.storage.csi.mounter import Mounter
+from knarr.control.kubelet.storage.csi.plugins import Plugins
+from knarr.control.kubelet.storage.provisioner import Provisioner
+from knarr.control.kubelet.storage.volumes import Volumes
 from knarr.installation.release import release
 from knarr.linux import resolver
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr.node_pb2_grpc import add_NodeServicer_to_server
 from knarr.rpc.serving import TLS, running, shared_server
 from knarr.rpc.shared_port import Load
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr.node_pb2_grpc import add_NodeServicer_to_server
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -160,9 +160,9 @@ def _http_loader(args: argparse.Namespace, kubelet: Kubelet, secure: bool) -> Lo
     """Loads the HTTP API when its first client connects."""
 
     def load() -> "Callable[[], web.Server]":
-        from control.kubelet.api.access import Access
-        from control.kubelet.api.configz import configuration
-        from control.kubelet.api.server import http_server
+        from knarr.control.kubelet.api.access import Access
+        from knarr.control.kubelet.api.configz import configuration
+        from knarr.control.kubelet.api.server import http_server
 
         access = Access(kubelet.services.client, args.node_name) if secure else None
         return lambda: http_server(kubelet, access, configuration(args))

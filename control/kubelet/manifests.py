@@ -7,15 +7,15 @@ import hashlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from control.api.defaults import set_defaults
-from control.api.pods.staticpods import HASH, SOURCE
-from control.api.serialization.decode import DecodeError, from_json
-from control.api.serialization.documents import yaml_documents
-from control.api.storage import claims
-from control.api.validation import validate
-from control.kubelet.storage.volumes import referenced_objects
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.pods.staticpods import HASH, SOURCE
+from knarr.control.api.serialization.decode import DecodeError, from_json
+from knarr.control.api.serialization.documents import yaml_documents
+from knarr.control.api.storage import claims
+from knarr.control.api.validation import validate
+from knarr.control.kubelet.storage.volumes import referenced_objects
 from knarr.formats.text import decode_text
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 class BadManifest(Exception):

@@ -2,16 +2,16 @@
 
 import logging
 
-from control.kubelet.cri.runtime import RuntimeCallUnimplemented
-from control.kubelet.decisions import hugepages, qos
-from control.kubelet.decisions.actions import ResizeContainer, ResizePod
-from control.kubelet.decisions.plan import is_terminal
-from control.kubelet.decisions.resize import allocated_cpu
-from control.kubelet.decisions.state import Limits
-from control.kubelet.shared_state import PodState
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr.pods_pb2 import SetLimitsRequest
+from knarr.control.kubelet.cri.runtime import RuntimeCallUnimplemented
+from knarr.control.kubelet.decisions import hugepages, qos
+from knarr.control.kubelet.decisions.actions import ResizeContainer, ResizePod
+from knarr.control.kubelet.decisions.plan import is_terminal
+from knarr.control.kubelet.decisions.resize import allocated_cpu
+from knarr.control.kubelet.decisions.state import Limits
+from knarr.control.kubelet.shared_state import PodState
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr.pods_pb2 import SetLimitsRequest
 
 log = logging.getLogger(__name__)
 

@@ -4,22 +4,22 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from control.api import meta
-from control.client import Client
-from control.client.events import EventRecorder
-from control.kubelet.config.settings import DEFAULTS, ContainerGCPolicy
-from control.kubelet.cri.cpu_weights import CpuWeights
-from control.kubelet.cri.images import Images
-from control.kubelet.cri.runtime import Runtime
-from control.kubelet.decisions.cri_config import DNS, Node
-from control.kubelet.decisions.plan import ephemeral_specs, specs
-from control.kubelet.decisions.state import Limits, PodRuntime
-from control.kubelet.devices.device_plugins import DevicePlugins
-from control.kubelet.devices.dra import Devices
-from control.kubelet.probing.http import Http
-from control.kubelet.storage.csi.mounter import Mounter
-from control.kubelet.storage.volumes import Volumes
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.client import Client
+from knarr.control.client.events import EventRecorder
+from knarr.control.kubelet.config.settings import DEFAULTS, ContainerGCPolicy
+from knarr.control.kubelet.cri.cpu_weights import CpuWeights
+from knarr.control.kubelet.cri.images import Images
+from knarr.control.kubelet.cri.runtime import Runtime
+from knarr.control.kubelet.decisions.cri_config import DNS, Node
+from knarr.control.kubelet.decisions.plan import ephemeral_specs, specs
+from knarr.control.kubelet.decisions.state import Limits, PodRuntime
+from knarr.control.kubelet.devices.device_plugins import DevicePlugins
+from knarr.control.kubelet.devices.dra import Devices
+from knarr.control.kubelet.probing.http import Http
+from knarr.control.kubelet.storage.csi.mounter import Mounter
+from knarr.control.kubelet.storage.volumes import Volumes
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 @dataclass

@@ -11,12 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
 
-from control.api import meta
-from control.api.pods.staticpods import MIRROR, is_mirror
-from control.client import Client, errors
-from control.kubelet.worker import PodWorker
 from knarr.concurrency.tasks import start_task
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.pods.staticpods import MIRROR, is_mirror
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.worker import PodWorker
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
@@ -204,7 +204,7 @@ class StaticPods:
 
     def _read(self) -> None:
         """Read the files that have changed since the last scan."""
-        from control.kubelet.manifests import manifests  # lazy: few nodes have static pods, and it takes memory
+        from knarr.control.kubelet.manifests import manifests  # lazy: few nodes have static pods, and it takes memory
 
         assert self._source is not None
         stamps: dict[Path, tuple[int, int, int]] = {}
@@ -225,7 +225,7 @@ class StaticPods:
 
     def _load(self, path: Path) -> None:
         """Read a file. If it is invalid, its pod stays unchanged."""
-        from control.kubelet.manifests import BadManifest, read
+        from knarr.control.kubelet.manifests import BadManifest, read
 
         try:
             self._pods[path] = read(path, self._node)

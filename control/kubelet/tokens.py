@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Iterator
 
-from control.kubelet.decisions.env import TokenKey
-from control.kubelet.shared_state import Services
-from control.kubelet.storage.tokenrequests import request_token
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.env import TokenKey
+from knarr.control.kubelet.shared_state import Services
+from knarr.control.kubelet.storage.tokenrequests import request_token
+from knarr.protos.k8s import core_v1_pb2 as core
 
 RENEW_AFTER = 0.8
 """The part of a token's lifetime after which it is renewed."""

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from knarr.linux import procfs
 from knarr.linux.privileges import PRIVILEGES
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.storage.files import make_directory, replace_file
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
 
 RECORD = "userns"
 LENGTH = 65536

@@ -13,15 +13,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from control.api import meta
-from control.api.storage import claims
-from control.client import errors
-from control.kubelet.cri import cgroups
-from control.kubelet.cri.images import ImagePullError
-from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.cri.spans import pod_uid
-from control.kubelet.decisions import qos
-from control.kubelet.decisions.actions import (
+from knarr.concurrency.tasks import in_thread, start_task
+from knarr.control.api import meta
+from knarr.control.api.storage import claims
+from knarr.control.client import errors
+from knarr.control.kubelet.cri import cgroups
+from knarr.control.kubelet.cri.images import ImagePullError
+from knarr.control.kubelet.cri.runtime import RuntimeCallError
+from knarr.control.kubelet.cri.spans import pod_uid
+from knarr.control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions.actions import (
     Action,
     FinishPod,
     PullImage,
@@ -32,8 +33,8 @@ from control.kubelet.decisions.actions import (
     StartContainer,
     StopContainer,
 )
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.decisions.plan import (
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.decisions.plan import (
     EVICTED,
     Eviction,
     Failure,
@@ -45,20 +46,19 @@ from control.kubelet.decisions.plan import (
     should_discard,
     specs,
 )
-from control.kubelet.decisions.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod_status
-from control.kubelet.decisions.resize import PendingResize, requests_more
-from control.kubelet.decisions.state import Container, Limits, PodRuntime
-from control.kubelet.execute import Executor
-from control.kubelet.logs.paths import remove_logs
-from control.kubelet.logs.reader import last_output
-from control.kubelet.probing.probes import Prober
-from control.kubelet.resizing import sync_cpu_weight
-from control.kubelet.shared_state import PodState, Services
-from control.kubelet.storage.csi.mounter import DriverError
-from control.kubelet.storage.volumes import referenced_objects
-from control.kubelet.tokens import required_tokens
-from knarr.concurrency.tasks import in_thread, start_task
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod_status
+from knarr.control.kubelet.decisions.resize import PendingResize, requests_more
+from knarr.control.kubelet.decisions.state import Container, Limits, PodRuntime
+from knarr.control.kubelet.execute import Executor
+from knarr.control.kubelet.logs.paths import remove_logs
+from knarr.control.kubelet.logs.reader import last_output
+from knarr.control.kubelet.probing.probes import Prober
+from knarr.control.kubelet.resizing import sync_cpu_weight
+from knarr.control.kubelet.shared_state import PodState, Services
+from knarr.control.kubelet.storage.csi.mounter import DriverError
+from knarr.control.kubelet.storage.volumes import referenced_objects
+from knarr.control.kubelet.tokens import required_tokens
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from control.api.formats.selectors import node_selector_matches
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.formats.selectors import node_selector_matches
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def required_fits(pod: core.Pod, labels: Mapping[str, str], name: str) -> bool:

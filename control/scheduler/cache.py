@@ -8,14 +8,14 @@ from collections.abc import Container, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from control.api.pods.resources import Amounts, amounts, pod_requests, scoring_requests
-from control.api.storage import claims
-from control.scheduler.pod_affinity import NO_NEIGHBORS, Neighbors, has_anti_affinity
-from control.scheduler.storage import NO_STORAGE, Storage
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.pods.resources import Amounts, amounts, pod_requests, scoring_requests
+from knarr.control.api.storage import claims
+from knarr.control.scheduler.pod_affinity import NO_NEIGHBORS, Neighbors, has_anti_affinity
+from knarr.control.scheduler.storage import NO_STORAGE, Storage
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from control.scheduler.devices.claims import PodClaims
+    from knarr.control.scheduler.devices.claims import PodClaims
 
 K = TypeVar("K")
 SHAPES_MAX = 64

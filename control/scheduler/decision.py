@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from operator import mul
 
-from control.scheduler.affinity import required_fits
-from control.scheduler.cache import NodeInfo, PodRecord
-from control.scheduler.filters import CACHEABLE_FILTERS, FILTERS, Filter, shape_of, uncached_filters
-from control.scheduler.pod_affinity import (
+from knarr.control.scheduler.affinity import required_fits
+from knarr.control.scheduler.cache import NodeInfo, PodRecord
+from knarr.control.scheduler.filters import CACHEABLE_FILTERS, FILTERS, Filter, shape_of, uncached_filters
+from knarr.control.scheduler.pod_affinity import (
     NO_NEIGHBORS,
     Host,
     LabelsOf,
@@ -22,9 +22,9 @@ from control.scheduler.pod_affinity import (
     depends_on_others,
     neighbors_of,
 )
-from control.scheduler.scores import SCORES
-from control.scheduler.taints import untolerated
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.scheduler.scores import SCORES
+from knarr.control.scheduler.taints import untolerated
+from knarr.protos.k8s import core_v1_pb2 as core
 
 FEASIBLE_NODES_MAX = 100
 """The number of feasible nodes after which the search stops. The best of them is chosen."""

@@ -5,12 +5,19 @@ The reasons have the wording of Kubernetes, because users and tools read them in
 
 from collections.abc import Callable, Hashable
 
-from control.api.pods.qos import qos_class
-from control.scheduler.affinity import required_fits
-from control.scheduler.cache import NodeInfo, PodRecord, Port
-from control.scheduler.storage import NO_STORAGE
-from control.scheduler.taints import MEMORY_PRESSURE, NOT_READY, UNREACHABLE, UNSCHEDULABLE, tolerated, untolerated
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.pods.qos import qos_class
+from knarr.control.scheduler.affinity import required_fits
+from knarr.control.scheduler.cache import NodeInfo, PodRecord, Port
+from knarr.control.scheduler.storage import NO_STORAGE
+from knarr.control.scheduler.taints import (
+    MEMORY_PRESSURE,
+    NOT_READY,
+    UNREACHABLE,
+    UNSCHEDULABLE,
+    tolerated,
+    untolerated,
+)
+from knarr.protos.k8s import core_v1_pb2 as core
 
 Filter = Callable[[core.Pod, PodRecord, NodeInfo], list[str]]
 

@@ -1,12 +1,12 @@
-"""``python -m control scheduler``: the elected leader assigns pods to nodes."""
+"""``python -m knarr.control scheduler``: the elected leader assigns pods to nodes."""
 
 import argparse
 
-from control.client import Client, LeaderElector
-from control.client.election import identity_of
-from control.client.flags import add_client_flags, client_of
-from control.scheduler.metrics import SchedulerMetrics
-from control.scheduler.scheduler import NAME, Scheduler
+from knarr.control.client import Client, LeaderElector
+from knarr.control.client.election import identity_of
+from knarr.control.client.flags import add_client_flags, client_of
+from knarr.control.scheduler.metrics import SchedulerMetrics
+from knarr.control.scheduler.scheduler import NAME, Scheduler
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import running
 

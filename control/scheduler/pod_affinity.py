@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from control.api import meta
-from control.api.formats.selectors import Requirement, Selector, SelectorError, from_message
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import Requirement, Selector, SelectorError, from_message
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 Labels = Mapping[str, str]
 LabelsOf = Callable[[str], Labels]

@@ -6,11 +6,11 @@ Preemption frees resources, host ports and ReadWriteOncePod claims. It does not 
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from control.api import meta
-from control.scheduler.cache import NodeInfo, PodRecord
-from control.scheduler.decision import fits
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.policy_v1_pb2 import PodDisruptionBudget
+from knarr.control.api import meta
+from knarr.control.scheduler.cache import NodeInfo, PodRecord
+from knarr.control.scheduler.decision import fits
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget
 
 BudgetsOf = Callable[[str], Iterable[PodDisruptionBudget]]
 """A function that returns the disruption budgets that cover a pod, by the pod's key."""

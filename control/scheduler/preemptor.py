@@ -3,14 +3,14 @@
 import logging
 from collections.abc import Sequence
 
-from control.api import meta
-from control.api.formats.selectors import covers
-from control.client import Client, Informer, errors
-from control.client.events import EventRecorder
-from control.scheduler.cache import NodeInfo, PodRecord, record_of
-from control.scheduler.preemption import Plan, plan_preemption
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.policy_v1_pb2 import PodDisruptionBudget
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import covers
+from knarr.control.client import Client, Informer, errors
+from knarr.control.client.events import EventRecorder
+from knarr.control.scheduler.cache import NodeInfo, PodRecord, record_of
+from knarr.control.scheduler.preemption import Plan, plan_preemption
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget
 
 log = logging.getLogger(__name__)
 

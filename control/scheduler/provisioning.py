@@ -6,10 +6,10 @@ Source: Kubernetes' pages "Storage Classes" (allowed topologies) and "Storage Ca
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from control.api.formats import quantity, selectors
-from control.api.storage import claims
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, StorageClass
+from knarr.control.api.formats import quantity, selectors
+from knarr.control.api.storage import claims
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, StorageClass
 
 
 @dataclass(frozen=True, slots=True)

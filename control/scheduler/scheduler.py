@@ -11,29 +11,29 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from control.api import meta
-from control.api.cluster import events
-from control.api.pods import devices
-from control.client import Client, Informer, errors
-from control.client.events import EventRecorder
-from control.client.informer import latest
-from control.client.shared_informer import SharedInformer
-from control.client.watchdog import Steps
-from control.scheduler.cache import Cache, is_finished, record_of
-from control.scheduler.decision import Decision, decide, inter_pod_constraints
-from control.scheduler.filters import FILTERS
-from control.scheduler.metrics import SchedulerMetrics
-from control.scheduler.pod_affinity import NO_NEIGHBORS, depends_on_others
-from control.scheduler.preemptor import Preemptor
-from control.scheduler.queue import Queue
-from control.scheduler.storage import Storage
-from control.scheduler.volume_binder import VolumeBinder
 from knarr.concurrency.tasks import start_task
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.cluster import events
+from knarr.control.api.pods import devices
+from knarr.control.client import Client, Informer, errors
+from knarr.control.client.events import EventRecorder
+from knarr.control.client.informer import latest
+from knarr.control.client.shared_informer import SharedInformer
+from knarr.control.client.watchdog import Steps
+from knarr.control.scheduler.cache import Cache, is_finished, record_of
+from knarr.control.scheduler.decision import Decision, decide, inter_pod_constraints
+from knarr.control.scheduler.filters import FILTERS
+from knarr.control.scheduler.metrics import SchedulerMetrics
+from knarr.control.scheduler.pod_affinity import NO_NEIGHBORS, depends_on_others
+from knarr.control.scheduler.preemptor import Preemptor
+from knarr.control.scheduler.queue import Queue
+from knarr.control.scheduler.storage import Storage
+from knarr.control.scheduler.volume_binder import VolumeBinder
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from control.scheduler.devices.binder import DeviceBinder
-    from control.scheduler.devices.claims import PodClaims
+    from knarr.control.scheduler.devices.binder import DeviceBinder
+    from knarr.control.scheduler.devices.claims import PodClaims
 
 log = logging.getLogger(__name__)
 
@@ -155,7 +155,7 @@ class Scheduler:
     def devices(self) -> "DeviceBinder":
         """Allocates the devices that pods claim. It is loaded for the first such pod."""
         if self._devices is None:
-            from control.scheduler.devices.binder import DeviceBinder
+            from knarr.control.scheduler.devices.binder import DeviceBinder
 
             self._devices = DeviceBinder(self.client, lambda: self._wake("DynamicResources"))
         return self._devices

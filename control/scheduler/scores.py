@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Sequence
 
-from control.scheduler.affinity import preferred_weight
-from control.scheduler.cache import NodeInfo, PodRecord
-from control.scheduler.taints import untolerated
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.scheduler.affinity import preferred_weight
+from knarr.control.scheduler.cache import NodeInfo, PodRecord
+from knarr.control.scheduler.taints import untolerated
+from knarr.protos.k8s import core_v1_pb2 as core
 
 MAX = 100
 Score = Callable[[core.Pod, PodRecord, Sequence[NodeInfo]], list[int]]

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from control.api.storage import claims
-from control.scheduler.provisioning import Provisioning, provisioning_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, StorageClass
+from knarr.control.api.storage import claims
+from knarr.control.scheduler.provisioning import Provisioning, provisioning_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, StorageClass
 
 
 @dataclass(frozen=True, slots=True)

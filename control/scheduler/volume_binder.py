@@ -4,15 +4,15 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
-from control.api import meta
-from control.api.meta import ApiObject
-from control.api.storage import claims
-from control.client import Client, Informer, errors
-from control.client.lazy import LazyInformers
-from control.scheduler.storage import NO_STORAGE, Storage, storage_of
-from control.scheduler.volumelimits import Volume, has_room, volumes_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver, CSINode, CSIStorageCapacity, StorageClass
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.storage import claims
+from knarr.control.client import Client, Informer, errors
+from knarr.control.client.lazy import LazyInformers
+from knarr.control.scheduler.storage import NO_STORAGE, Storage, storage_of
+from knarr.control.scheduler.volumelimits import Volume, has_room, volumes_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSINode, CSIStorageCapacity, StorageClass
 
 PROVISION_S = 60.0
 """How long to wait for the volumes of a pod before the pod is scheduled again, seconds."""

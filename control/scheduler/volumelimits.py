@@ -4,9 +4,9 @@ Limits"."""
 from collections import Counter
 from collections.abc import Callable, Iterable
 
-from control.api.storage import claims
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSINode, StorageClass
+from knarr.control.api.storage import claims
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSINode, StorageClass
 
 Volume = tuple[str, str]
 """A volume of a driver: (driver, name). A volume that is not provisioned yet has the name of its claim."""

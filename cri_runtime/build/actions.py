@@ -11,32 +11,32 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from cri_runtime.build.cache import BuildCache, Record
-from cri_runtime.build.cache_miss import BELOW, FILE, TEXT, explain_miss
-from cri_runtime.build.diff import layer_of
-from cri_runtime.build.download import is_url
-from cri_runtime.build.errors import BuildError, StepFailed
-from cri_runtime.build.files import Files
-from cri_runtime.build.fingerprint import fingerprint, fingerprint_of
-from cri_runtime.build.git import parse_repository
-from cri_runtime.build.items import Items, write_layer
-from cri_runtime.build.mounts import MountSource, RunMount
-from cri_runtime.build.request import BuildRequest, BuildServices
-from cri_runtime.build.runner import RunError, RunResult
-from cri_runtime.build.ssh_agent import forward_agent
-from cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
-from cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
-from cri_runtime.images.layers.tree import Stack, Tree, split
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import Platform, chain_ids
-from cri_runtime.linux.binfmt import can_run
 from knarr.concurrency.tasks import in_thread
 from knarr.containers import single_id
+from knarr.cri_runtime.build.cache import BuildCache, Record
+from knarr.cri_runtime.build.cache_miss import BELOW, FILE, TEXT, explain_miss
+from knarr.cri_runtime.build.diff import layer_of
+from knarr.cri_runtime.build.download import is_url
+from knarr.cri_runtime.build.errors import BuildError, StepFailed
+from knarr.cri_runtime.build.files import Files
+from knarr.cri_runtime.build.fingerprint import fingerprint, fingerprint_of
+from knarr.cri_runtime.build.git import parse_repository
+from knarr.cri_runtime.build.items import Items, write_layer
+from knarr.cri_runtime.build.mounts import MountSource, RunMount
+from knarr.cri_runtime.build.request import BuildRequest, BuildServices
+from knarr.cri_runtime.build.runner import RunError, RunResult
+from knarr.cri_runtime.build.ssh_agent import forward_agent
+from knarr.cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
+from knarr.cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
+from knarr.cri_runtime.images.layers.tree import Stack, Tree, split
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import Platform, chain_ids
+from knarr.cri_runtime.linux.binfmt import can_run
 from knarr.linux import resolver
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
 
-_NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m cri_runtime"
+_NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m knarr.cri_runtime"
 _FOREIGN_ARCHITECTURE = (
     "this node ({}) cannot run programs for {}: move RUN to a stage FROM --platform=$BUILDPLATFORM and COPY its "
     "output, or install a binfmt_misc emulator (Debian: qemu-user-static)"

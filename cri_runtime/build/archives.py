@@ -10,11 +10,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO, cast
 
-from cri_runtime.build.items import Item, open_item
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.layer import LayerReader
-from cri_runtime.images.layers.tree import Rel, Stack, Tree
-from cri_runtime.images.layers.unpack import unpack
+from knarr.cri_runtime.build.items import Item, open_item
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree
+from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.linux.trees import remove_tree
 
 IMPLIED_NS = 1_234_567 * 10**9

@@ -30,7 +30,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from cri_runtime.build.modes import change_mode, octal_mode
+from knarr.cri_runtime.build.modes import change_mode, octal_mode
 
 
 class Attributes(NamedTuple):

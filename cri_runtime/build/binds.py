@@ -8,8 +8,8 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from cri_runtime.build.mounts import MountSource
-from cri_runtime.shim.spec import Mount
+from knarr.cri_runtime.build.mounts import MountSource
+from knarr.cri_runtime.shim.spec import Mount
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOSUID
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay

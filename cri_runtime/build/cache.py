@@ -16,12 +16,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.build.mounts import RunMount
-from cri_runtime.images.errors import ImageError
-from cri_runtime.images.locks import KeyedLocks
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import Descriptor, dump, parse_descriptor
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build.mounts import RunMount
+from knarr.cri_runtime.images.errors import ImageError
+from knarr.cri_runtime.images.locks import KeyedLocks
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import Descriptor, dump, parse_descriptor
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import disk_usage, remove_tree

@@ -8,11 +8,11 @@ import logging
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from cri_runtime.build.cache import BuildCache, CacheMounts
-from cri_runtime.build.context_cache import ContextCache
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.storage.store import ImageStore
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build.cache import BuildCache, CacheMounts
+from knarr.cri_runtime.build.context_cache import ContextCache
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 log = logging.getLogger(__name__)
 

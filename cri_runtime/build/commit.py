@@ -10,14 +10,15 @@ from datetime import UTC, datetime
 from pathlib import Path
 from tarfile import BLOCKSIZE
 
-from cri_runtime.build.archives import decompress, is_header
-from cri_runtime.build.diff import layer_of
-from cri_runtime.build.errors import DockerfileError
-from cri_runtime.build.instructions import read_triggers
-from cri_runtime.build.state import DEFAULT_PATH, StageState, apply
-from cri_runtime.images.errors import ImageInputError, InvalidArchive, UnsafeLayer
-from cri_runtime.images.layers.layer import LayerReader, LayerWriter, WrittenLayer
-from cri_runtime.images.oci.manifest import (
+from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build.archives import decompress, is_header
+from knarr.cri_runtime.build.diff import layer_of
+from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.cri_runtime.build.instructions import read_triggers
+from knarr.cri_runtime.build.state import DEFAULT_PATH, StageState, apply
+from knarr.cri_runtime.images.errors import ImageInputError, InvalidArchive, UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import LayerReader, LayerWriter, WrittenLayer
+from knarr.cri_runtime.images.oci.manifest import (
     EPOCH,
     Descriptor,
     HistoryEntry,
@@ -27,10 +28,9 @@ from cri_runtime.images.oci.manifest import (
     load_json,
     parse_config,
 )
-from cri_runtime.images.oci.reference import normalize
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
-from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.oci.reference import normalize
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 
 CHANGES = (

@@ -24,9 +24,9 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from cri_runtime.build.errors import BuildError
-from cri_runtime.images.layers.unpack import Limits
-from cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.images.layers.unpack import Limits
+from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.installation.portable import boot_id
 from knarr.linux.trees import disk_usage, remove_tree
 from knarr.storage.files import make_directory, replace_file

@@ -11,16 +11,16 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from cri_runtime.build.archives import IMPLIED_NS
-from cri_runtime.build.attributes import Attributes, CopyFlags, EntryRole, attributes
-from cri_runtime.build.errors import StepFailed
-from cri_runtime.build.items import Item, Items, Stream
-from cri_runtime.build.matching import has_glob, is_excluded, matches_name
-from cri_runtime.build.parser import Heredoc
-from cri_runtime.build.state import CopyFiles
-from cri_runtime.build.walk import walk
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.tree import Rel, Stack, StackEntry, split
+from knarr.cri_runtime.build.archives import IMPLIED_NS
+from knarr.cri_runtime.build.attributes import Attributes, CopyFlags, EntryRole, attributes
+from knarr.cri_runtime.build.errors import StepFailed
+from knarr.cri_runtime.build.items import Item, Items, Stream
+from knarr.cri_runtime.build.matching import has_glob, is_excluded, matches_name
+from knarr.cri_runtime.build.parser import Heredoc
+from knarr.cri_runtime.build.state import CopyFiles
+from knarr.cri_runtime.build.walk import walk
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry, split
 
 
 @dataclass(frozen=True)

@@ -12,9 +12,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.layer import (
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import (
     LayerWriter,
     WrittenLayer,
     directory_entry,
@@ -23,10 +23,10 @@ from cri_runtime.images.layers.layer import (
     special_entry,
     symlink_entry,
 )
-from cri_runtime.images.layers.tree import Rel, Stack, Tree, is_whiteout, split
-from cri_runtime.images.layers.upper import OPAQUE_MARKER
-from cri_runtime.images.layers.validation import WHITEOUT_PREFIX
-from cri_runtime.images.layers.xattrs import read_xattrs
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree, is_whiteout, split
+from knarr.cri_runtime.images.layers.upper import OPAQUE_MARKER
+from knarr.cri_runtime.images.layers.validation import WHITEOUT_PREFIX
+from knarr.cri_runtime.images.layers.xattrs import read_xattrs
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.linux.privileges import PRIVILEGES
 

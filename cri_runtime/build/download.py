@@ -3,14 +3,14 @@
 from email.utils import parsedate_to_datetime
 from urllib.parse import unquote, urlsplit
 
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.request import Download
-from cri_runtime.images.client.bodies import chunks
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.errors import ContentMismatch, InvalidDigest, RegistryError
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.storage.store import ImageStore
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.request import Download
+from knarr.cri_runtime.images.client.bodies import chunks
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.errors import ContentMismatch, InvalidDigest, RegistryError
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.formats.redaction import redact
 from knarr.network.http_proxy import split_login
 

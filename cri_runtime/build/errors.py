@@ -10,7 +10,7 @@
             └── StepFailed        an instruction failed
 """
 
-from cri_runtime.images.errors import ImageInputError
+from knarr.cri_runtime.images.errors import ImageInputError
 
 
 class BuildError(ImageInputError):

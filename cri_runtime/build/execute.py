@@ -8,29 +8,29 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from cri_runtime.build import parser, plan
-from cri_runtime.build.archives import decompress
-from cri_runtime.build.cache import BuildCache, CacheMounts
-from cri_runtime.build.cache_limit import DEFAULT_BYTES, CacheLimit
-from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
-from cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext, ContextCache
-from cri_runtime.build.download import download
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.instructions import read
-from cri_runtime.build.request import BuildRequest, BuildServices, Download, Report
-from cri_runtime.build.runner import Runner
-from cri_runtime.build.stages import Stages
-from cri_runtime.images.client.hosts import Auth
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
-from cri_runtime.images.layers.layer import LayerReader
-from cri_runtime.images.layers.tree import Stack, Tree, split
-from cri_runtime.images.layers.unpack import unpack
-from cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
-from cri_runtime.images.oci.reference import Reference, normalize
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build import parser, plan
+from knarr.cri_runtime.build.archives import decompress
+from knarr.cri_runtime.build.cache import BuildCache, CacheMounts
+from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES, CacheLimit
+from knarr.cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
+from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext, ContextCache
+from knarr.cri_runtime.build.download import download
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.instructions import read
+from knarr.cri_runtime.build.request import BuildRequest, BuildServices, Download, Report
+from knarr.cri_runtime.build.runner import Runner
+from knarr.cri_runtime.build.stages import Stages
+from knarr.cri_runtime.images.client.hosts import Auth
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.tree import Stack, Tree, split
+from knarr.cri_runtime.images.layers.unpack import unpack
+from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
+from knarr.cri_runtime.images.oci.reference import Reference, normalize
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.linux.trees import remove_tree
 
 Fetch = Callable[[str, Platform, Auth | None], Awaitable[Image]]

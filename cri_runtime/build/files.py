@@ -10,17 +10,17 @@ from dataclasses import replace
 from functools import reduce
 from pathlib import Path
 
-from cri_runtime.build import copy
-from cri_runtime.build.archives import unpack_archive
-from cri_runtime.build.attributes import CopyFlags
-from cri_runtime.build.download import is_url
-from cri_runtime.build.errors import StepFailed
-from cri_runtime.build.git import Repository, clone, parse_repository
-from cri_runtime.build.items import Items, items_from_list
-from cri_runtime.build.request import BuildServices
-from cri_runtime.build.state import CopyFiles, MakeDirectory
-from cri_runtime.images.layers.tree import Rel, Stack, Tree, split
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build import copy
+from knarr.cri_runtime.build.archives import unpack_archive
+from knarr.cri_runtime.build.attributes import CopyFlags
+from knarr.cri_runtime.build.download import is_url
+from knarr.cri_runtime.build.errors import StepFailed
+from knarr.cri_runtime.build.git import Repository, clone, parse_repository
+from knarr.cri_runtime.build.items import Items, items_from_list
+from knarr.cri_runtime.build.request import BuildServices
+from knarr.cri_runtime.build.state import CopyFiles, MakeDirectory
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree, split
 from knarr.linux.trees import remove_tree
 
 _URL_MODE = 0o600

@@ -8,12 +8,12 @@ import stat
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 
-from cri_runtime.build.items import Item, hard_links, link_target, open_source
-from cri_runtime.build.walk import walk
-from cri_runtime.images.layers.layer import CHUNK_BYTES
-from cri_runtime.images.layers.tree import Rel, Stack, StackEntry
-from cri_runtime.images.layers.xattrs import read_xattrs
-from cri_runtime.images.oci.digest import Digest, Hasher
+from knarr.cri_runtime.build.items import Item, hard_links, link_target, open_source
+from knarr.cri_runtime.build.walk import walk
+from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry
+from knarr.cri_runtime.images.layers.xattrs import read_xattrs
+from knarr.cri_runtime.images.oci.digest import Digest, Hasher
 
 
 def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str, Digest]]:

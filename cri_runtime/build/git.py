@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import parse_qsl
 
-from cri_runtime.build.errors import BuildError
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build.errors import BuildError
 from knarr.formats.redaction import redact
 from knarr.linux.trees import directories, remove_tree
 from knarr.network.http_proxy import UrlLogin, normalize_proxy, split_login

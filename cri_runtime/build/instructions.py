@@ -11,10 +11,10 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Any
 
-from cri_runtime.build.errors import DockerfileError
-from cri_runtime.build.expansion import WordError, split_words
-from cri_runtime.build.mounts import MountError, parse_mount, source_of
-from cri_runtime.build.parser import Dockerfile, Heredoc, Node, parse
+from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.cri_runtime.build.expansion import WordError, split_words
+from knarr.cri_runtime.build.mounts import MountError, parse_mount, source_of
+from knarr.cri_runtime.build.parser import Dockerfile, Heredoc, Node, parse
 from knarr.formats.redaction import redact
 from knarr.formats.units import parse_duration
 

@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from io import BytesIO
 from typing import BinaryIO
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.layer import (
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import (
     LayerWriter,
     WrittenLayer,
     directory_entry,
@@ -22,8 +22,8 @@ from cri_runtime.images.layers.layer import (
     special_entry,
     symlink_entry,
 )
-from cri_runtime.images.layers.tree import Rel, Stack, StackEntry
-from cri_runtime.images.layers.xattrs import read_xattrs
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry
+from knarr.cri_runtime.images.layers.xattrs import read_xattrs
 
 _KINDS = {stat.S_IFDIR: "dir", stat.S_IFLNK: "link", stat.S_IFREG: "file"}
 

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 
-from cri_runtime.build.expansion import glob_regex
-from cri_runtime.images.layers.tree import Rel, split
+from knarr.cri_runtime.build.expansion import glob_regex
+from knarr.cri_runtime.images.layers.tree import Rel, split
 
 
 def has_glob(text: str) -> bool:

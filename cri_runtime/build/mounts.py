@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.formats.units import parse_size
 
 KINDS = ("bind", "cache", "tmpfs", "secret", "ssh")

@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from cri_runtime.build.errors import DockerfileError
-from cri_runtime.build.expansion import WordError, split_words
 from knarr.containers.image_names import base_name
+from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.cri_runtime.build.expansion import WordError, split_words
 from knarr.formats.text import decode_text
 
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*\Z")

@@ -7,11 +7,11 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 
-from cri_runtime.build.errors import PlanError
-from cri_runtime.build.expansion import WordError, expand
-from cri_runtime.build.instructions import Arg, Copy, From, Instruction, OnBuild, Run, read_triggers
-from cri_runtime.build.state import PROXY_ARGS
-from cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.build.errors import PlanError
+from knarr.cri_runtime.build.expansion import WordError, expand
+from knarr.cri_runtime.build.instructions import Arg, Copy, From, Instruction, OnBuild, Run, read_triggers
+from knarr.cri_runtime.build.state import PROXY_ARGS
+from knarr.cri_runtime.images.oci.manifest import Platform
 
 SCRATCH = "scratch"
 

@@ -17,28 +17,28 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
-from cri_runtime.build.mounts import MountSource
-from cri_runtime.build.runner import Output, RunError, RunResult, Shell
-from cri_runtime.build.state import SCRIPT_PATH, RunCommand
-from cri_runtime.images.oci.manifest import ImageConfig
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import PodIdentity
-from cri_runtime.pod import files, lifecycle, spec
-from cri_runtime.pod.errors import PodError
-from cri_runtime.pod.execs import Session
-from cri_runtime.pod.sandboxes import SHM_BYTES, unmount
-from cri_runtime.pod.shim_client import Supervisor
-from cri_runtime.pod.spec_file import write_spec
-from cri_runtime.pod.state import RuntimeState
-from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
-from cri_runtime.shim.spec import Mount, Spec
-from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.concurrency.tasks import in_thread, shielded
+from knarr.cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
+from knarr.cri_runtime.build.mounts import MountSource
+from knarr.cri_runtime.build.runner import Output, RunError, RunResult, Shell
+from knarr.cri_runtime.build.state import SCRIPT_PATH, RunCommand
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.network.types import PodIdentity
+from knarr.cri_runtime.pod import files, lifecycle, spec
+from knarr.cri_runtime.pod.errors import PodError
+from knarr.cri_runtime.pod.execs import Session
+from knarr.cri_runtime.pod.sandboxes import SHM_BYTES, unmount
+from knarr.cri_runtime.pod.shim_client import Supervisor
+from knarr.cri_runtime.pod.spec_file import write_spec
+from knarr.cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
+from knarr.cri_runtime.shim.spec import Mount, Spec
+from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
 from knarr.linux.trees import remove_tree
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +50,7 @@ _READ_BYTES = 64 << 10
 
 
 class PodRunner:
-    """Implements :class:`cri_runtime.build.runner.Runner`."""
+    """Implements :class:`knarr.cri_runtime.build.runner.Runner`."""
 
     def __init__(self, runtime: RuntimeState) -> None:
         self._runtime = runtime

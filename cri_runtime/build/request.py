@@ -4,14 +4,14 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cri_runtime.build.cache import BuildCache, CacheMounts
-from cri_runtime.build.context_cache import CachedContext
-from cri_runtime.build.runner import OpenShell, Runner
-from cri_runtime.images.client.hosts import Auth
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import Platform
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.build.cache import BuildCache, CacheMounts
+from knarr.cri_runtime.build.context_cache import CachedContext
+from knarr.cri_runtime.build.runner import OpenShell, Runner
+from knarr.cri_runtime.images.client.hosts import Auth
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 OnError = Callable[[OpenShell], Awaitable[None]]
 """Called with a function that opens a shell in the container of a failed command, which is removed on return."""

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from cri_runtime.build.mounts import MountSource
-from cri_runtime.build.state import RunCommand
-from cri_runtime.session import Session
+from knarr.cri_runtime.build.mounts import MountSource
+from knarr.cri_runtime.build.state import RunCommand
+from knarr.cri_runtime.session import Session
 
 Output = Callable[[str, bool], None]
 """Called with each line that the command writes, and whether it went to stderr."""

@@ -9,20 +9,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
-from cri_runtime.build import plan
-from cri_runtime.build.actions import ActionExecutor
-from cri_runtime.build.cache import BuildCache, Record
-from cri_runtime.build.errors import BuildError, PlanError, StepFailed
-from cri_runtime.build.instructions import Instruction, read_triggers
-from cri_runtime.build.request import BuildRequest, BuildServices, Report
-from cri_runtime.build.state import StageState, apply, begin
-from cri_runtime.images.errors import ImageError
-from cri_runtime.images.layers.tree import Tree
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import EPOCH, Descriptor, HistoryEntry, ImageConfig, Platform, chain_ids
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import Hold
 from knarr.concurrency.tasks import gather
+from knarr.cri_runtime.build import plan
+from knarr.cri_runtime.build.actions import ActionExecutor
+from knarr.cri_runtime.build.cache import BuildCache, Record
+from knarr.cri_runtime.build.errors import BuildError, PlanError, StepFailed
+from knarr.cri_runtime.build.instructions import Instruction, read_triggers
+from knarr.cri_runtime.build.request import BuildRequest, BuildServices, Report
+from knarr.cri_runtime.build.state import StageState, apply, begin
+from knarr.cri_runtime.images.errors import ImageError
+from knarr.cri_runtime.images.layers.tree import Tree
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import EPOCH, Descriptor, HistoryEntry, ImageConfig, Platform, chain_ids
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import Hold
 
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
 _EPOCH_DIGITS_MAX = 11  # the year 5138; Python's dates end in 9999

@@ -6,9 +6,9 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from cri_runtime.build.errors import DockerfileError
-from cri_runtime.build.expansion import LENGTH_MAX, WordError, expand, expand_only
-from cri_runtime.build.instructions import (
+from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.cri_runtime.build.expansion import LENGTH_MAX, WordError, expand, expand_only
+from knarr.cri_runtime.build.instructions import (
     Arg,
     Command,
     Copy,
@@ -26,12 +26,12 @@ from cri_runtime.build.instructions import (
     Volume,
     Workdir,
 )
-from cri_runtime.build.modes import change_mode
-from cri_runtime.build.mounts import MountError, RunMount, parse_mounts
-from cri_runtime.build.parser import Heredoc
-from cri_runtime.images.oci.manifest import ImageConfig
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.signals import number_of
+from knarr.cri_runtime.build.modes import change_mode
+from knarr.cri_runtime.build.mounts import MountError, RunMount, parse_mounts
+from knarr.cri_runtime.build.parser import Heredoc
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.signals import number_of
 
 PROXY_ARGS = frozenset(
     name

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterator
 
-from cri_runtime.images.layers.tree import Rel, Stack, StackEntry, Tree, is_whiteout
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry, Tree, is_whiteout
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _OPEN_MAX = 32

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Protocol
 
-from cri_runtime.cgroups.limits import Limits
+from knarr.cri_runtime.cgroups.limits import Limits
 
 
 class CgroupError(OSError):

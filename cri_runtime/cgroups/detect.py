@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
-from cri_runtime.cgroups.base import CgroupError, Cgroups
-from cri_runtime.cgroups.emulated import EmulatedCgroups
-from cri_runtime.cgroups.v1 import V1
-from cri_runtime.cgroups.v2 import V2
+from knarr.cri_runtime.cgroups.base import CgroupError, Cgroups
+from knarr.cri_runtime.cgroups.emulated import EmulatedCgroups
+from knarr.cri_runtime.cgroups.v1 import V1
+from knarr.cri_runtime.cgroups.v2 import V2
 from knarr.linux import procfs
 
 V1_CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer")

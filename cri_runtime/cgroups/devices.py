@@ -19,9 +19,9 @@ import struct
 from collections.abc import Sequence
 from pathlib import Path
 
-from cri_runtime.cgroups.base import CgroupError
-from cri_runtime.cgroups.limits import DeviceRule
-from cri_runtime.linux import ebpf
+from knarr.cri_runtime.cgroups.base import CgroupError
+from knarr.cri_runtime.cgroups.limits import DeviceRule
+from knarr.cri_runtime.linux import ebpf
 
 _KIND = {"b": 1, "c": 2}
 _ACCESS = {"m": 1, "r": 2, "w": 4}

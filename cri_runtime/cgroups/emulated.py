@@ -11,11 +11,11 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from cri_runtime.cgroups.base import Join, Usage
-from cri_runtime.cgroups.files import ancestors, read, read_int, subdirectory_names
-from cri_runtime.cgroups.limits import Limits
-from cri_runtime.linux.container_pids import pids_by_container, signal_all
 from knarr.concurrency.clock import until_tick
+from knarr.cri_runtime.cgroups.base import Join, Usage
+from knarr.cri_runtime.cgroups.files import ancestors, read, read_int, subdirectory_names
+from knarr.cri_runtime.cgroups.limits import Limits
+from knarr.cri_runtime.linux.container_pids import pids_by_container, signal_all
 from knarr.linux import procfs
 
 WATCH_S = 1.0
@@ -24,7 +24,7 @@ TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
 
 
 class EmulatedCgroups:
-    """See :class:`cri_runtime.cgroups.base.Cgroups`; ``top`` is a directory in memory."""
+    """See :class:`knarr.cri_runtime.cgroups.base.Cgroups`; ``top`` is a directory in memory."""
 
     version = "none"
 

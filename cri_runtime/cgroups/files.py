@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from cri_runtime.cgroups.base import CgroupError
+from knarr.cri_runtime.cgroups.base import CgroupError
 
 StrPath = str | Path
 

@@ -5,7 +5,7 @@ import logging
 import os
 import signal
 
-from cri_runtime.cgroups.base import Cgroups
+from knarr.cri_runtime.cgroups.base import Cgroups
 from knarr.linux import compat
 from knarr.processes.subprocesses import wait_readable
 

@@ -9,8 +9,8 @@ from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
 
-from cri_runtime.cgroups.base import CgroupError, Join, Usage
-from cri_runtime.cgroups.files import (
+from knarr.cri_runtime.cgroups.base import CgroupError, Join, Usage
+from knarr.cri_runtime.cgroups.files import (
     ancestors,
     create_cgroup,
     is_missing_swap_file,
@@ -23,8 +23,8 @@ from cri_runtime.cgroups.files import (
     write,
     write_all,
 )
-from cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits, v1_writes, v2_writes
-from cri_runtime.cgroups.v2 import V2
+from knarr.cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits, v1_writes, v2_writes
+from knarr.cri_runtime.cgroups.v2 import V2
 
 REQUIRED_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices")
 """Controllers for which every container has a cgroup. cpuset and hugetlb get one only when they are limited."""
@@ -38,7 +38,7 @@ UNLIMITED_BYTES = 1 << 62
 
 
 class V1:
-    """See :class:`cri_runtime.cgroups.base.Cgroups`. ``tops``: where each controller is mounted; ``unified``: where v2
+    """See ``cri_runtime.cgroups.base.Cgroups``. ``tops``: where each controller is mounted; ``unified``: where v2
     is, or None. Paths are strings here: every container has ten directories, and Path takes longer to join the names
     than the kernel to create them."""
 

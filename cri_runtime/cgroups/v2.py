@@ -3,9 +3,9 @@
 import errno
 from pathlib import Path
 
-from cri_runtime.cgroups.base import CgroupError, Join, Usage
-from cri_runtime.cgroups.devices import restrict
-from cri_runtime.cgroups.files import (
+from knarr.cri_runtime.cgroups.base import CgroupError, Join, Usage
+from knarr.cri_runtime.cgroups.devices import restrict
+from knarr.cri_runtime.cgroups.files import (
     ancestors,
     is_missing_swap_file,
     pids_of,
@@ -17,7 +17,7 @@ from cri_runtime.cgroups.files import (
     write,
     write_all,
 )
-from cri_runtime.cgroups.limits import Limits, v2_writes
+from knarr.cri_runtime.cgroups.limits import Limits, v2_writes
 from knarr.linux.privileges import PRIVILEGES
 
 CONTROLLERS = ("cpu", "memory", "pids", "cpuset", "hugetlb", "io")
@@ -27,7 +27,7 @@ hold processes and enable controllers for its children."""
 
 
 class V2:
-    """See :class:`cri_runtime.cgroups.base.Cgroups`; ``top`` is where cgroup2 is mounted."""
+    """See :class:`knarr.cri_runtime.cgroups.base.Cgroups`; ``top`` is where cgroup2 is mounted."""
 
     version = "v2"
 

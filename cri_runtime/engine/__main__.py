@@ -1,4 +1,4 @@
-"""``python -m cri_runtime.engine``: the container engine of a node. The runtime starts it on demand."""
+"""``python -m knarr.cri_runtime.engine``: the container engine of a node. The runtime starts it on demand."""
 
 import argparse
 import asyncio
@@ -8,9 +8,9 @@ import os
 import socket
 from pathlib import Path
 
-from cri_runtime.engine import arguments, own_socket
-from cri_runtime.engine.sockets import listen, tls_of
-from cri_runtime.pod.socket_activation import LISTEN_FDS
+from knarr.cri_runtime.engine import arguments, own_socket
+from knarr.cri_runtime.engine.sockets import listen, tls_of
+from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
 from knarr.processes.process import add_flags, configure_logging, run
 
 IDLE_S = 60.0
@@ -19,7 +19,7 @@ IDLE_S = 60.0
 def parser() -> argparse.ArgumentParser:
     """The parser for the engine's flags."""
     flags = argparse.ArgumentParser(
-        prog="python -m cri_runtime.engine", description="The Docker Engine API on top of a CRI runtime."
+        prog="python -m knarr.cri_runtime.engine", description="The Docker Engine API on top of a CRI runtime."
     )
     flags.add_argument("--runtime", required=True, metavar="ADDR", help="CRI endpoint of the node's runtime")
     flags.add_argument(
@@ -47,7 +47,7 @@ async def _serve(args: argparse.Namespace) -> None:
             await asyncio.sleep(0.2)
     inherited = [socket.socket(fileno=int(fd)) for fd in os.environ.pop(LISTEN_FDS, "").split()]
     sockets = inherited or [listen(args.socket or default_socket)]
-    from cri_runtime.engine.service import serve  # the first client can connect while this loads
+    from knarr.cri_runtime.engine.service import serve  # the first client can connect while this loads
 
     gc.freeze()
     state_dir = args.state_dir.absolute()

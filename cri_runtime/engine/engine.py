@@ -2,15 +2,15 @@
 
 from pathlib import Path
 
-from cri_runtime.engine.containers.attempts import Attempts
-from cri_runtime.engine.containers.containers import Containers
-from cri_runtime.engine.events import Events
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.networks.networks import Networks
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.health import HealthMonitor
-from cri_runtime.engine.streams.streams import Streams
-from cri_runtime.engine.volumes import METADATA_FILE, Volumes
+from knarr.cri_runtime.engine.containers.attempts import Attempts
+from knarr.cri_runtime.engine.containers.containers import Containers
+from knarr.cri_runtime.engine.events import Events
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.networks.networks import Networks
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.streams.health import HealthMonitor
+from knarr.cri_runtime.engine.streams.streams import Streams
+from knarr.cri_runtime.engine.volumes import METADATA_FILE, Volumes
 
 
 class Engine:

@@ -12,10 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
-from cri_runtime.engine import stored
-from cri_runtime.engine.errors import Unavailable
-from cri_runtime.engine.filters import Filters
 from knarr.containers.docker_responses import Actor, Event, LegacyEventFields
+from knarr.cri_runtime.engine import stored
+from knarr.cri_runtime.engine.errors import Unavailable
+from knarr.cri_runtime.engine.filters import Filters
 from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime
 
-from cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.formats.units import parse_duration
 
 

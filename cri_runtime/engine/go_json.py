@@ -11,7 +11,7 @@ from functools import cache
 from types import UnionType
 from typing import Annotated, Any, NotRequired, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
-from cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.errors import BadRequest
 
 T = TypeVar("T")
 _KINDS = {str: "a string", int: "an integer", bool: "true or false", list: "a list", dict: "an object"}

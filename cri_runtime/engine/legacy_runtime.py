@@ -10,11 +10,11 @@ import os
 import re
 from pathlib import Path
 
-from cri_runtime.pod.layout import layout_of, move_layer
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.pod.layout import layout_of, move_layer
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr.pods_pb2 import ContainerLayout, StartFailure
 from knarr.rpc.blocking_client import CallFailed
-from protos.cri import runtime_pb2 as cri
-from protos.knarr.pods_pb2 import ContainerLayout, StartFailure
 
 _ERRNOS = {os.strerror(number): number for number in errno.errorcode}
 

@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from google.protobuf.descriptor import FileDescriptor, MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
-from cri_runtime.engine import legacy_runtime
-from cri_runtime.pod.extensions import START_FAILURE
+from knarr.cri_runtime.engine import legacy_runtime
+from knarr.cri_runtime.pod.extensions import START_FAILURE
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.linux.privileges import PRIVILEGES
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import images_pb2, pods_pb2
 from knarr.rpc.blocking_client import CallFailed, failure_of
 from knarr.rpc.http2.channel import Channel, Stream
-from protos.cri import runtime_pb2 as cri
-from protos.knarr import images_pb2, pods_pb2
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
-    from protos.knarr.images_pb2_grpc import ImagesStub
-    from protos.knarr.pods_pb2_grpc import PodsStub
+    from knarr.protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.pods_pb2_grpc import PodsStub
 
 
 class Process(NamedTuple):

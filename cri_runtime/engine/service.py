@@ -14,11 +14,11 @@ from pathlib import Path
 
 from aiohttp import web
 
-from cri_runtime.engine.api.app import application, unavailable_application
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.stored import UnsupportedVersion
-from cri_runtime.engine.tls import Connection
+from knarr.cri_runtime.engine.api.app import application, unavailable_application
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.stored import UnsupportedVersion
+from knarr.cri_runtime.engine.tls import Connection
 from knarr.rpc.blocking_client import CallFailed
 
 log = logging.getLogger(__name__)

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.engine.errors import EngineError
+from knarr.cri_runtime.engine.errors import EngineError
 from knarr.storage.stored_records import NewerFormat, check_version
 
 VERSION = 1

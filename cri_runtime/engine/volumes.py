@@ -17,13 +17,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from cri_runtime.engine import stored
-from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFound
-from cri_runtime.engine.events import Events
-from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.model.response_types import JsonObject
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine import stored
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFound
+from knarr.cri_runtime.engine.events import Events
+from knarr.cri_runtime.engine.filters import Filters
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, umount2
 from knarr.linux.trees import disk_usage, remove_tree

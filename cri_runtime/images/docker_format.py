@@ -5,11 +5,11 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from cri_runtime.images.errors import ImageInputError
-from cri_runtime.images.oci.reference import parse
+from knarr.cri_runtime.images.errors import ImageInputError
+from knarr.cri_runtime.images.oci.reference import parse
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2 import Image, InspectResponse
+    from knarr.protos.knarr.images_pb2 import Image, InspectResponse
 
 
 async def filter_images(

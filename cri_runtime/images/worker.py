@@ -1,4 +1,4 @@
-"""A process that unpacks layers: ``python -m cri_runtime.images.worker``, started by ``storage/worker_pool.py``.
+"""A process that unpacks layers: ``python -m knarr.cri_runtime.images.worker``, started by ``storage/worker_pool.py``.
 
 It is a process rather than a thread for isolation: a canceled pull can kill it at once, a layer that exhausts its
 memory does not take the daemon with it, and it releases all its memory on exit.
@@ -19,10 +19,10 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, TextIO
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.layer import AHEAD, LayerReader
-from cri_runtime.images.layers.unpack import Limits, unpack
-from cri_runtime.linux.process import prctl
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import AHEAD, LayerReader
+from knarr.cri_runtime.images.layers.unpack import Limits, unpack
+from knarr.cri_runtime.linux.process import prctl
 from knarr.linux.constants import PR_SET_PDEATHSIG
 
 THREAD_BYTES_MIN = 32 << 20

@@ -15,7 +15,7 @@ import struct
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from cri_runtime.linux.syscalls32 import FIRST_SPECIAL, IPC, SOCKETCALL, numbers_of, parse_numbers
+from knarr.cri_runtime.linux.syscalls32 import FIRST_SPECIAL, IPC, SOCKETCALL, numbers_of, parse_numbers
 
 KILL_PROCESS = 0x80000000
 KILL_THREAD = 0x00000000

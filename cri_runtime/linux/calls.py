@@ -8,7 +8,7 @@ Source: syscall(2) for registers and errors.
 
 import struct
 
-from cri_runtime.linux.elf import BASE, START, elf
+from knarr.cri_runtime.linux.elf import BASE, START, elf
 from knarr.linux.syscalls import number_of
 
 ANY = (1 << 64) - 2

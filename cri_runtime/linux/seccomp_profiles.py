@@ -11,8 +11,8 @@ from collections.abc import Set
 from dataclasses import replace
 from typing import Any
 
-from cri_runtime.linux import bpf
-from cri_runtime.linux.bpf import Arg, Op, Profile, Rule
+from knarr.cri_runtime.linux import bpf
+from knarr.cri_runtime.linux.bpf import Arg, Op, Profile, Rule
 
 ALWAYS = """
     accept accept4 access adjtimex alarm arch_prctl bind brk cachestat capget capset chdir chmod chown clock_adjtime

@@ -1,7 +1,7 @@
-"""Pod networks: the built-in bridge, and CNI plugins. Both implement :class:`cri_runtime.network.types.Network`."""
+"""Pod networks: the built-in bridge, and CNI plugins. Both implement ``cri_runtime.network.types.Network``."""
 
-from cri_runtime.network.bridge import BridgeNetwork
-from cri_runtime.network.cni import CNINetwork
-from cri_runtime.network.types import Attachment, Network, PodIdentity, PortMapping
+from knarr.cri_runtime.network.bridge import BridgeNetwork
+from knarr.cri_runtime.network.cni import CNINetwork
+from knarr.cri_runtime.network.types import Attachment, Network, PodIdentity, PortMapping
 
 __all__ = ["Attachment", "BridgeNetwork", "CNINetwork", "Network", "PodIdentity", "PortMapping"]

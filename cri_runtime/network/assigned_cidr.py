@@ -11,8 +11,8 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import Attachment, Network, PodIdentity, PortMapping
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.network.types import Attachment, Network, PodIdentity, PortMapping
 from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)

@@ -18,19 +18,19 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Interface
 from pathlib import Path
 from typing import TypeVar
 
-from cri_runtime.linux import links
-from cri_runtime.linux.links import Address, Interface, Link, mac_of
-from cri_runtime.network import ruleset
-from cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkError
-from cri_runtime.network.hostnet import HostNamespace
-from cri_runtime.network.hostports import HostPorts, plan_host_ports, plan_listening_ports
-from cri_runtime.network.ipam import AddressPool
-from cri_runtime.network.node import firewall_of, remove_bridge, route_conflict, route_localhost, table_exists
-from cri_runtime.network.private import PrivateAddresses
-from cri_runtime.network.reservation import SOCKETS_MAX, Endpoint, ReservedPorts
-from cri_runtime.network.types import Attachment, HostNetwork, PodIdentity, PortMapping, Subnet, UserNetwork
 from knarr.concurrency.clock import until_tick
 from knarr.concurrency.tasks import in_executor, in_thread
+from knarr.cri_runtime.linux import links
+from knarr.cri_runtime.linux.links import Address, Interface, Link, mac_of
+from knarr.cri_runtime.network import ruleset
+from knarr.cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkError
+from knarr.cri_runtime.network.hostnet import HostNamespace
+from knarr.cri_runtime.network.hostports import HostPorts, plan_host_ports, plan_listening_ports
+from knarr.cri_runtime.network.ipam import AddressPool
+from knarr.cri_runtime.network.node import firewall_of, remove_bridge, route_conflict, route_localhost, table_exists
+from knarr.cri_runtime.network.private import PrivateAddresses
+from knarr.cri_runtime.network.reservation import SOCKETS_MAX, Endpoint, ReservedPorts
+from knarr.cri_runtime.network.types import Attachment, HostNetwork, PodIdentity, PortMapping, Subnet, UserNetwork
 from knarr.linux import forwarding
 from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets

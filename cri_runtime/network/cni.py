@@ -15,8 +15,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.linux import links
-from cri_runtime.network.cni_config import (
+from knarr.cri_runtime.linux import links
+from knarr.cri_runtime.network.cni_config import (
     NetworkConfig,
     addresses_of,
     arguments,
@@ -24,8 +24,8 @@ from cri_runtime.network.cni_config import (
     request_of,
     runtime_config,
 )
-from cri_runtime.network.errors import ConfigInvalid, KernelRefused, NetworkError, PluginFailed
-from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
+from knarr.cri_runtime.network.errors import ConfigInvalid, KernelRefused, NetworkError, PluginFailed
+from knarr.cri_runtime.network.types import Attachment, PodIdentity, PortMapping
 from knarr.processes import subprocesses
 from knarr.storage.files import TEMP_SUFFIX, replace_file
 from knarr.storage.stored_records import from_stored

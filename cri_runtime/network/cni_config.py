@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.network.errors import ConfigInvalid
-from cri_runtime.network.types import PodIdentity, PortMapping
+from knarr.cri_runtime.network.errors import ConfigInvalid
+from knarr.cri_runtime.network.types import PodIdentity, PortMapping
 
 VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
 BURST_MAX = (1 << 32) - 1

@@ -17,11 +17,11 @@ the records of the host ports, and :meth:`HostNamespace.converge` restores whate
 import errno
 from ipaddress import IPv4Interface
 
-from cri_runtime.linux import links
-from cri_runtime.network import ruleset
-from cri_runtime.network.hostports import HostPort, add_requests
-from cri_runtime.network.node import DEVICES, table_exists
-from cri_runtime.network.types import HostNetwork
+from knarr.cri_runtime.linux import links
+from knarr.cri_runtime.network import ruleset
+from knarr.cri_runtime.network.hostports import HostPort, add_requests
+from knarr.cri_runtime.network.node import DEVICES, table_exists
+from knarr.cri_runtime.network.types import HostNetwork
 from knarr.linux import netns
 from knarr.linux.conntrack import UDP, forget_ports
 from knarr.linux.firewall.kernel import TUNNEL_BYTES

@@ -13,10 +13,10 @@ from dataclasses import asdict, dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from cri_runtime.linux.links import Address
-from cri_runtime.network.errors import HostPortTaken, NetworkError
-from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, ISOLATE, NODE_PORTS, table_of
-from cri_runtime.network.types import PortMapping
+from knarr.cri_runtime.linux.links import Address
+from knarr.cri_runtime.network.errors import HostPortTaken, NetworkError
+from knarr.cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, ISOLATE, NODE_PORTS, table_of
+from knarr.cri_runtime.network.types import PortMapping
 from knarr.linux import nft
 from knarr.linux.conntrack import UDP, forget_pod, forget_ports
 from knarr.linux.firewall.plan import TABLE_PREFIX

@@ -9,9 +9,9 @@ from hashlib import sha256
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 
-from cri_runtime.linux.links import Address, Interface
-from cri_runtime.network.errors import AddressesExhausted, AddressTaken
-from cri_runtime.network.types import Subnet
+from knarr.cri_runtime.linux.links import Address, Interface
+from knarr.cri_runtime.network.errors import AddressesExhausted, AddressTaken
+from knarr.cri_runtime.network.types import Subnet
 
 
 class AddressPool:

@@ -4,8 +4,8 @@ import errno
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from cri_runtime.linux import links
-from cri_runtime.network.ruleset import table_of
+from knarr.cri_runtime.linux import links
+from knarr.cri_runtime.network.ruleset import table_of
 from knarr.linux import forwarding, nft, procfs
 from knarr.linux.firewall.kernel import Firewall
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink

@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from cri_runtime.network.ipam import AddressPool
-from cri_runtime.network.ruleset import PRIVATE, table_of
+from knarr.cri_runtime.network.ipam import AddressPool
+from knarr.cri_runtime.network.ruleset import PRIVATE, table_of
 from knarr.linux import nft
 from knarr.linux.netlink import Netlink, Request
 

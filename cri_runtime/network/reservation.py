@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 
-from cri_runtime.network.relay import PAUSE_S
+from knarr.cri_runtime.network.relay import PAUSE_S
 
 SOCKETS_MAX = 32
 """How many ports of one container or pod get sockets. A port range would otherwise exhaust the file descriptors."""

@@ -73,7 +73,7 @@ Inside the namespace of that host network, a table with the same maps and ``guar
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
-from cri_runtime.network.types import HostNetwork, UserNetwork
+from knarr.cri_runtime.network.types import HostNetwork, UserNetwork
 from knarr.linux import nft
 from knarr.linux.firewall import marks
 from knarr.linux.netlink import Request

@@ -10,9 +10,9 @@ import stat
 from collections.abc import Iterator, MutableSequence
 from typing import TYPE_CHECKING, Any
 
-from cri_runtime.pod.errors import PluginRefused
-from protos.cri import nri_pb2 as nri
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod.errors import PluginRefused
+from knarr.protos.cri import nri_pb2 as nri
+from knarr.protos.cri import runtime_pb2 as cri
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

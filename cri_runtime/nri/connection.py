@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
-from cri_runtime.nri.errors import CallFailed, PluginDisconnected
-from cri_runtime.nri.frames import PLUGIN, REQUEST, RESPONSE, RUNTIME, Decoder, FrameError, Message, encode
-from protos.cri import ttrpc_pb2 as ttrpc
+from knarr.cri_runtime.nri.errors import CallFailed, PluginDisconnected
+from knarr.cri_runtime.nri.frames import PLUGIN, REQUEST, RESPONSE, RUNTIME, Decoder, FrameError, Message, encode
+from knarr.protos.cri import ttrpc_pb2 as ttrpc
 
 READ_BYTES = 64 << 10
 UNIMPLEMENTED, INVALID_ARGUMENT = 12, 3

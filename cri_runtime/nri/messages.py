@@ -4,9 +4,9 @@ import os
 import stat
 from pathlib import Path
 
-from cri_runtime.pod.records import ContainerRecord, SandboxRecord
-from protos.cri import nri_pb2 as nri
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod.records import ContainerRecord, SandboxRecord
+from knarr.protos.cri import nri_pb2 as nri
+from knarr.protos.cri import runtime_pb2 as cri
 
 STATES = {
     "created": nri.CONTAINER_STATE_CREATED,

@@ -4,10 +4,10 @@ import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from cri_runtime.nri.connection import UNIMPLEMENTED, Connection
-from cri_runtime.nri.errors import CallFailed, PluginDisconnected
-from cri_runtime.pod.errors import PluginRefused
-from protos.cri import nri_pb2 as nri
+from knarr.cri_runtime.nri.connection import UNIMPLEMENTED, Connection
+from knarr.cri_runtime.nri.errors import CallFailed, PluginDisconnected
+from knarr.cri_runtime.pod.errors import PluginRefused
+from knarr.protos.cri import nri_pb2 as nri
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -10,20 +10,20 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from cri_runtime.nri.adjust import Adjuster, change_resources
-from cri_runtime.nri.connection import INVALID_ARGUMENT, Connection
-from cri_runtime.nri.errors import CallFailed, PluginDisconnected
-from cri_runtime.nri.frames import FrameError
-from cri_runtime.nri.gate import Gate
-from cri_runtime.nri.messages import container_of, new_container, pod_of, resources_of
-from cri_runtime.nri.plugin import PACKAGE, Plugin
-from cri_runtime.pod.errors import PluginRefused, PodError
-from cri_runtime.pod.hooks import Hooks
-from cri_runtime.pod.records import ContainerRecord, SandboxRecord
-from cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.nri.adjust import Adjuster, change_resources
+from knarr.cri_runtime.nri.connection import INVALID_ARGUMENT, Connection
+from knarr.cri_runtime.nri.errors import CallFailed, PluginDisconnected
+from knarr.cri_runtime.nri.frames import FrameError
+from knarr.cri_runtime.nri.gate import Gate
+from knarr.cri_runtime.nri.messages import container_of, new_container, pod_of, resources_of
+from knarr.cri_runtime.nri.plugin import PACKAGE, Plugin
+from knarr.cri_runtime.pod.errors import PluginRefused, PodError
+from knarr.cri_runtime.pod.hooks import Hooks
+from knarr.cri_runtime.pod.records import ContainerRecord, SandboxRecord
+from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.installation.release import VERSION
-from protos.cri import nri_pb2 as nri
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import nri_pb2 as nri
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

@@ -9,10 +9,10 @@ import asyncio
 import logging
 import shutil
 
-from cri_runtime.linux import apparmor
-from cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.linux import apparmor
+from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.processes import subprocesses
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

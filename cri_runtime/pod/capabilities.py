@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.linux.constants import CAPABILITIES
 
 DEFAULT = frozenset(

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.shim.hooks import OCI_VERSION, STATES
-from cri_runtime.shim.spec import Hook, Spec
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.shim.hooks import OCI_VERSION, STATES
+from knarr.cri_runtime.shim.spec import Hook, Spec
+from knarr.protos.cri import runtime_pb2 as cri
 
 DIRECTORIES = "/etc/cdi,/var/run/cdi"
 """Where vendors put their specs. A later directory has priority."""

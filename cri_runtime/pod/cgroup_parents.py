@@ -10,8 +10,8 @@ import re
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from cri_runtime.cgroups import Cgroups, Limits
-from cri_runtime.cgroups.base import Join
+from knarr.cri_runtime.cgroups import Cgroups, Limits
+from knarr.cri_runtime.cgroups.base import Join
 from knarr.storage.files import replace_file
 
 _CONTAINER = re.compile(r"[0-9a-f]{64}")

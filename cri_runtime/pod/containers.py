@@ -7,14 +7,14 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.pod import lifecycle
-from cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorExited
-from cri_runtime.pod.events import Kind
-from cri_runtime.pod.reports import apply
-from cri_runtime.pod.shim_client import Supervisor
-from cri_runtime.pod.state import Container, RuntimeState, container_name
-from cri_runtime.shim.status_file import write_last
+from knarr.cri_runtime.cgroups.removal import remove_cgroup
+from knarr.cri_runtime.pod import lifecycle
+from knarr.cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorExited
+from knarr.cri_runtime.pod.events import Kind
+from knarr.cri_runtime.pod.reports import apply
+from knarr.cri_runtime.pod.shim_client import Supervisor
+from knarr.cri_runtime.pod.state import Container, RuntimeState, container_name
+from knarr.cri_runtime.shim.status_file import write_last
 
 log = logging.getLogger(__name__)
 

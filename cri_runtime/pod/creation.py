@@ -10,29 +10,36 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from cri_runtime.cgroups.base import CgroupError
-from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.pod import cdi, keep_id, lifecycle, signals, spec
-from cri_runtime.pod.errors import InvalidConfig, NameTaken
-from cri_runtime.pod.events import Kind
-from cri_runtime.pod.extensions import DEFERRED_ROOTFS, FILL_VOLUMES, IPC, KEEP_ID, is_restartable, trusted_annotation
-from cri_runtime.pod.id_shifting import copy_with_shifted_ids, swapped_layer
-from cri_runtime.pod.records import ContainerRecord
-from cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
-from cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox
-from cri_runtime.pod.users import User, read_from_layers, resolve
-from cri_runtime.pod.validate import validate_container, validate_user_namespace_of
-from cri_runtime.shim.spec import Hook
-from cri_runtime.shim.status_file import reserve_space
-from cri_runtime.shim.supervisor import SHARED, SHM
 from knarr.concurrency.tasks import in_thread
 from knarr.containers import stop_plan
+from knarr.cri_runtime.cgroups.base import CgroupError
+from knarr.cri_runtime.cgroups.removal import remove_cgroup
+from knarr.cri_runtime.pod import cdi, keep_id, lifecycle, signals, spec
+from knarr.cri_runtime.pod.errors import InvalidConfig, NameTaken
+from knarr.cri_runtime.pod.events import Kind
+from knarr.cri_runtime.pod.extensions import (
+    DEFERRED_ROOTFS,
+    FILL_VOLUMES,
+    IPC,
+    KEEP_ID,
+    is_restartable,
+    trusted_annotation,
+)
+from knarr.cri_runtime.pod.id_shifting import copy_with_shifted_ids, swapped_layer
+from knarr.cri_runtime.pod.records import ContainerRecord
+from knarr.cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
+from knarr.cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox
+from knarr.cri_runtime.pod.users import User, read_from_layers, resolve
+from knarr.cri_runtime.pod.validate import validate_container, validate_user_namespace_of
+from knarr.cri_runtime.shim.spec import Hook
+from knarr.cri_runtime.shim.status_file import reserve_space
+from knarr.cri_runtime.shim.supervisor import SHARED, SHM
 from knarr.linux import procfs
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
-from protos.cri import runtime_pb2 as cri
-from protos.knarr.pods_pb2 import ContainerLayout
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr.pods_pb2 import ContainerLayout
 
 MACHINE = os.uname().machine
 
@@ -180,7 +187,7 @@ async def _swap_layer(runtime: RuntimeState, layer: Path, swap: IdSwap) -> Path:
 
 def _fill_new_volumes(config: cri.ContainerConfig, paths: spec.HostPaths) -> None:
     """Only directories that everyone may write to are filled, so that the change of their owner grants nothing."""
-    from cri_runtime.pod.rootfs import fill_volumes  # few pods need it, and it imports tarfile
+    from knarr.cri_runtime.pod.rootfs import fill_volumes  # few pods need it, and it imports tarfile
 
     targets = config.annotations[FILL_VOLUMES].split("\n")
     sources = {Path(mount.host_path): mount for mount in config.mounts if mount.container_path in targets}

@@ -16,10 +16,10 @@ from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.pod import file_errors
-from cri_runtime.pod.users import exists_in_layers, open_in_layers
-from cri_runtime.shim.init import candidate_paths
-from cri_runtime.shim.spec import Mount, Spec
+from knarr.cri_runtime.pod import file_errors
+from knarr.cri_runtime.pod.users import exists_in_layers, open_in_layers
+from knarr.cri_runtime.shim.init import candidate_paths
+from knarr.cri_runtime.shim.spec import Mount, Spec
 from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.paths import Held, openat2

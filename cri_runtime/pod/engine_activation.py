@@ -18,10 +18,10 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-from cri_runtime.pod.events import Kind, Lagging
-from cri_runtime.pod.socket_activation import LISTEN_FDS
-from cri_runtime.pod.state import RuntimeState
 from knarr.concurrency.tasks import start_task
+from knarr.cri_runtime.pod.events import Kind, Lagging
+from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
+from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.processes.subprocesses import start, wait_for_exit, wait_readable
 
 log = logging.getLogger(__name__)

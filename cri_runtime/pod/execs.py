@@ -12,16 +12,23 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-from cri_runtime.pod import lifecycle
-from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, StartFailed, SupervisorExited, WrongState
-from cri_runtime.pod.extensions import ExecOptions
-from cri_runtime.pod.shim_client import Supervisor
-from cri_runtime.pod.state import Container, RuntimeState, Sandbox
-from cri_runtime.pod.users import UserRequest, read_from_layers, resolve
-from cri_runtime.session import discard
-from cri_runtime.shim.spawn import set_size
-from cri_runtime.shim.supervisor import NETNS
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.cri_runtime.pod import lifecycle
+from knarr.cri_runtime.pod.errors import (
+    ExecTimeout,
+    InvalidConfig,
+    ShimFailed,
+    StartFailed,
+    SupervisorExited,
+    WrongState,
+)
+from knarr.cri_runtime.pod.extensions import ExecOptions
+from knarr.cri_runtime.pod.shim_client import Supervisor
+from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
+from knarr.cri_runtime.pod.users import UserRequest, read_from_layers, resolve
+from knarr.cri_runtime.session import discard
+from knarr.cri_runtime.shim.spawn import set_size
+from knarr.cri_runtime.shim.supervisor import NETNS
 from knarr.linux.netns import entered, opened
 
 OUTPUT_MAX = 16 << 20

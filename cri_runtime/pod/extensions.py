@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.shim.reaper import MACHINES
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.shim.reaper import MACHINES
+from knarr.protos.cri import runtime_pb2 as cri
 
 NETWORK = "dev.knarr/network"
 """Sandbox annotation: ``none`` for a network with only loopback, or the id of another sandbox, whose network, host name

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from cri_runtime.shim.spec import Process, Spec
+from knarr.cri_runtime.shim.spec import Process, Spec
 
 Stat = Callable[[str], os.stat_result | None]
 """The status of the file at an absolute path of the container; None if there is none."""

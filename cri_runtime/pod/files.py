@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.linux import resolver
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 LOCALHOST = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
 

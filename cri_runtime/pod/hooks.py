@@ -3,8 +3,8 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from cri_runtime.pod.records import ContainerRecord, SandboxRecord
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod.records import ContainerRecord, SandboxRecord
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 class Hooks:

@@ -7,11 +7,11 @@ responds to those that change the user.
 import functools
 from collections.abc import Set
 
-from cri_runtime.linux import bpf
-from cri_runtime.linux.bpf import Arg, Op, Profile, Rule
-from cri_runtime.linux.seccomp_profiles import ABIS, INT
-from cri_runtime.shim.set_ids import GROUP_CALLS, USER_CALLS
-from cri_runtime.shim.spec import IdFilters
+from knarr.cri_runtime.linux import bpf
+from knarr.cri_runtime.linux.bpf import Arg, Op, Profile, Rule
+from knarr.cri_runtime.linux.seccomp_profiles import ABIS, INT
+from knarr.cri_runtime.shim.set_ids import GROUP_CALLS, USER_CALLS
+from knarr.cri_runtime.shim.spec import IdFilters
 from knarr.linux.constants import CLONE_NEWUSER, PR_SET_KEEPCAPS
 
 SUCCESS = bpf.ERRNO | 0

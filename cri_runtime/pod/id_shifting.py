@@ -10,7 +10,7 @@ import stat
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from cri_runtime.shim.spec import UserNamespace
+from knarr.cri_runtime.shim.spec import UserNamespace
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.trees import remove_tree

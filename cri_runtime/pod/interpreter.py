@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.images.host.elf import read_elf
-from cri_runtime.linux import calls
-from cri_runtime.linux.elf import sealed_memfd
+from knarr.cri_runtime.images.host.elf import read_elf
+from knarr.cri_runtime.linux import calls
+from knarr.cri_runtime.linux.elf import sealed_memfd
 from knarr.linux.paths import Held
 
 SHIM = Path(__file__).parent.parent / "shim"

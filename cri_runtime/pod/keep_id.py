@@ -22,9 +22,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.extensions import BIND_SOURCES, BIND_USER, KEEP_ID
-from cri_runtime.pod.users import User, UserRequest, resolve
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.extensions import BIND_SOURCES, BIND_USER, KEEP_ID
+from knarr.cri_runtime.pod.users import User, UserRequest, resolve
 from knarr.linux.privileges import PRIVILEGES
 
 Ids = tuple[int, int]

@@ -4,7 +4,7 @@ import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from cri_runtime.pod.state import Container, RuntimeState
+from knarr.cri_runtime.pod.state import Container, RuntimeState
 from knarr.linux.trees import disk_usage
 
 TIMEOUT_S = 1.0

@@ -3,12 +3,12 @@
 from contextlib import suppress
 from pathlib import Path
 
-from cri_runtime.pod.id_shifting import copy_atomically
-from cri_runtime.pod.spec_file import read_spec
-from cri_runtime.shim.spec import Spec
+from knarr.cri_runtime.pod.id_shifting import copy_atomically
+from knarr.cri_runtime.pod.spec_file import read_spec
+from knarr.cri_runtime.shim.spec import Spec
 from knarr.linux.id_swap import IdSwap
+from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import sync_directory
-from protos.knarr.pods_pb2 import ContainerLayout
 
 
 def layout_of(spec: Spec) -> ContainerLayout:

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from cri_runtime.pod.errors import WrongState
-from cri_runtime.pod.records import ContainerRecord, SandboxRecord, Status
+from knarr.cri_runtime.pod.errors import WrongState
+from knarr.cri_runtime.pod.records import ContainerRecord, SandboxRecord, Status
 
 LOST_CODE = 255
 LOST_TEXT = "the pod's supervisor died, and the container with it"

@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from cri_runtime.cgroups import Usage
-from cri_runtime.pod.layer_usage import LayerUsage
-from cri_runtime.pod.state import Container, RuntimeState, Sandbox
+from knarr.cri_runtime.cgroups import Usage
+from knarr.cri_runtime.pod.layer_usage import LayerUsage
+from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from knarr.linux import procfs
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 FILES_MAX = 20_000
 """The maximum number of open files counted per container: it may have millions, and each takes microseconds."""

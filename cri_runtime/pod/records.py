@@ -16,9 +16,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import make_directory, remove_durably, replace_file, sync_directory, write_all
 from knarr.storage.stored_records import NewerFormat, check_version, from_stored
-from protos.cri import runtime_pb2 as cri
 
 T = TypeVar("T")
 

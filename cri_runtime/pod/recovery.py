@@ -12,19 +12,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.pod import lifecycle
-from cri_runtime.pod.containers import Containers
-from cri_runtime.pod.errors import PodError
-from cri_runtime.pod.extensions import KUBELET_LABEL, is_restartable
-from cri_runtime.pod.records import ContainerRecord, SandboxRecord
-from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.shim_client import Supervisor
-from cri_runtime.pod.spec_file import read_spec
-from cri_runtime.pod.state import Container, RuntimeState, Sandbox, container_name, sandbox_name
-from cri_runtime.shim.status_file import read as read_report
-from cri_runtime.shim.supervisor import NETNS
 from knarr.concurrency.tasks import in_thread, start_task
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.pod import lifecycle
+from knarr.cri_runtime.pod.containers import Containers
+from knarr.cri_runtime.pod.errors import PodError
+from knarr.cri_runtime.pod.extensions import KUBELET_LABEL, is_restartable
+from knarr.cri_runtime.pod.records import ContainerRecord, SandboxRecord
+from knarr.cri_runtime.pod.sandboxes import Sandboxes
+from knarr.cri_runtime.pod.shim_client import Supervisor
+from knarr.cri_runtime.pod.spec_file import read_spec
+from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox, container_name, sandbox_name
+from knarr.cri_runtime.shim.status_file import read as read_report
+from knarr.cri_runtime.shim.supervisor import NETNS
 from knarr.linux.privileges import may_isolate
 from knarr.linux.trees import remove_tree
 

@@ -3,12 +3,12 @@
 import time
 from typing import Any
 
-from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.pod import lifecycle
-from cri_runtime.pod.events import Kind
-from cri_runtime.pod.state import Container, RuntimeState, Sandbox
-from cri_runtime.shim.status_file import read as read_report
-from cri_runtime.shim.status_file import write_last
+from knarr.cri_runtime.cgroups.removal import remove_cgroup
+from knarr.cri_runtime.pod import lifecycle
+from knarr.cri_runtime.pod.events import Kind
+from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
+from knarr.cri_runtime.shim.status_file import read as read_report
+from knarr.cri_runtime.shim.status_file import write_last
 
 
 def on_event(runtime: RuntimeState, sandbox: Sandbox, event: dict[str, Any]) -> None:

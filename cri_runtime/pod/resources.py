@@ -4,14 +4,14 @@ import logging
 from dataclasses import replace
 from pathlib import Path
 
-from cri_runtime.cgroups.base import CgroupError
-from cri_runtime.pod import lifecycle, spec
-from cri_runtime.pod.errors import InvalidConfig, ResourcesRefused
-from cri_runtime.pod.records import ContainerRecord
-from cri_runtime.pod.spec_file import read_spec, write_spec
-from cri_runtime.pod.state import Container, RuntimeState
-from cri_runtime.pod.validate import validate_resources
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.cgroups.base import CgroupError
+from knarr.cri_runtime.pod import lifecycle, spec
+from knarr.cri_runtime.pod.errors import InvalidConfig, ResourcesRefused
+from knarr.cri_runtime.pod.records import ContainerRecord
+from knarr.cri_runtime.pod.spec_file import read_spec, write_spec
+from knarr.cri_runtime.pod.state import Container, RuntimeState
+from knarr.cri_runtime.pod.validate import validate_resources
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

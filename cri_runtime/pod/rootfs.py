@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from cri_runtime.linux.namespace import unshare
+from knarr.cri_runtime.linux.namespace import unshare
 from knarr.linux.archives import pack, unpack
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC
@@ -16,7 +16,7 @@ from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_moun
 from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
 from knarr.linux.trees import remove_tree
-from protos.knarr.pods_pb2 import ContainerLayout
+from knarr.protos.knarr.pods_pb2 import ContainerLayout
 
 Bind = tuple[str, str, bool]
 """(source on the host, target in the container, read-only)."""

@@ -11,12 +11,12 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.pod import extensions
-from cri_runtime.pod.errors import PodError
-from cri_runtime.pod.state import Sandbox
-from cri_runtime.pod.validate import has_user_namespace
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.pod import extensions
+from knarr.cri_runtime.pod.errors import PodError
+from knarr.cri_runtime.pod.state import Sandbox
+from knarr.cri_runtime.pod.validate import has_user_namespace
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

@@ -11,25 +11,25 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import HostNetwork, PodIdentity
-from cri_runtime.pod import extensions, files, lifecycle, spec
-from cri_runtime.pod.containers import Containers
-from cri_runtime.pod.creation import ipc_donor
-from cri_runtime.pod.errors import InvalidConfig, NameTaken, NotFound, ShimFailed, SupervisorExited
-from cri_runtime.pod.events import Kind
-from cri_runtime.pod.records import SandboxRecord
-from cri_runtime.pod.reports import finalize_containers, on_event
-from cri_runtime.pod.sandbox_pool import SandboxPool
-from cri_runtime.pod.shim_client import Supervisor
-from cri_runtime.pod.state import RuntimeState, Sandbox, sandbox_name
-from cri_runtime.pod.validate import has_user_namespace, validate_sandbox
-from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.concurrency.tasks import run_all, shielded
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.network.types import HostNetwork, PodIdentity
+from knarr.cri_runtime.pod import extensions, files, lifecycle, spec
+from knarr.cri_runtime.pod.containers import Containers
+from knarr.cri_runtime.pod.creation import ipc_donor
+from knarr.cri_runtime.pod.errors import InvalidConfig, NameTaken, NotFound, ShimFailed, SupervisorExited
+from knarr.cri_runtime.pod.events import Kind
+from knarr.cri_runtime.pod.records import SandboxRecord
+from knarr.cri_runtime.pod.reports import finalize_containers, on_event
+from knarr.cri_runtime.pod.sandbox_pool import SandboxPool
+from knarr.cri_runtime.pod.shim_client import Supervisor
+from knarr.cri_runtime.pod.state import RuntimeState, Sandbox, sandbox_name
+from knarr.cri_runtime.pod.validate import has_user_namespace, validate_sandbox
+from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
 from knarr.linux.trees import remove_tree
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

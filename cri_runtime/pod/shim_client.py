@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.linux.sockets import bind_unix, connect_unix
-from cri_runtime.pod import interpreter
-from cri_runtime.pod.errors import ShimFailed, SupervisorExited
-from cri_runtime.shim import messages
-from cri_runtime.shim.pod_setup import name_of
-from cri_runtime.shim.supervisor import SOCKET, SPARE
+from knarr.cri_runtime.linux.sockets import bind_unix, connect_unix
+from knarr.cri_runtime.pod import interpreter
+from knarr.cri_runtime.pod.errors import ShimFailed, SupervisorExited
+from knarr.cri_runtime.shim import messages
+from knarr.cri_runtime.shim.pod_setup import name_of
+from knarr.cri_runtime.shim.supervisor import SOCKET, SPARE
 from knarr.linux import compat, procfs
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 from knarr.processes.subprocesses import wait_readable

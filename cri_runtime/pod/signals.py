@@ -2,8 +2,8 @@
 
 import signal
 
-from cri_runtime.pod.errors import InvalidConfig
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.protos.cri import runtime_pb2 as cri
 
 _ALIASES = {"SIGCLD": 17, "SIGIOT": 6, "SIGPOLL": 29}
 

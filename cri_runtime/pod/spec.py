@@ -12,19 +12,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
-from cri_runtime.cgroups import DeviceRule, Limits
-from cri_runtime.cgroups.base import CgroupError, Join
-from cri_runtime.images.oci.manifest import ImageConfig
-from cri_runtime.linux import bpf, seccomp_profiles
-from cri_runtime.pod import capabilities, extensions, id_filters
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.system_paths import MASKED, READONLY
-from cri_runtime.pod.users import User, UserRequest, exists_in_layers
-from cri_runtime.pod.validate import has_user_namespace
-from cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
+from knarr.cri_runtime.cgroups import DeviceRule, Limits
+from knarr.cri_runtime.cgroups.base import CgroupError, Join
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.linux import bpf, seccomp_profiles
+from knarr.cri_runtime.pod import capabilities, extensions, id_filters
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.system_paths import MASKED, READONLY
+from knarr.cri_runtime.pod.users import User, UserRequest, exists_in_layers
+from knarr.cri_runtime.pod.validate import has_user_namespace
+from knarr.cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
 from knarr.formats.text import decode_text, reason
 from knarr.linux import procfs
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 

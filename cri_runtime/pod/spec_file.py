@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from cri_runtime.shim.spec import Spec
+from knarr.cri_runtime.shim.spec import Spec
 from knarr.storage.files import replace_file, sync_directory
 
 

@@ -9,20 +9,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from cri_runtime.cgroups import Cgroups
-from cri_runtime.images.locks import KeyedLocks
-from cri_runtime.images.oci.manifest import ImageConfig
-from cri_runtime.linux.process import bounding_set
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import HostNetwork, Network
-from cri_runtime.pod.apparmor import AppArmor
-from cri_runtime.pod.cgroup_parents import CgroupParents
-from cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, SupervisorExited
-from cri_runtime.pod.events import Events
-from cri_runtime.pod.hooks import Hooks
-from cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
-from cri_runtime.pod.shim_client import Supervisor, Zygote
 from knarr.concurrency.tasks import in_thread, start_task
+from knarr.cri_runtime.cgroups import Cgroups
+from knarr.cri_runtime.images.locks import KeyedLocks
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.linux.process import bounding_set
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.network.types import HostNetwork, Network
+from knarr.cri_runtime.pod.apparmor import AppArmor
+from knarr.cri_runtime.pod.cgroup_parents import CgroupParents
+from knarr.cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, SupervisorExited
+from knarr.cri_runtime.pod.events import Events
+from knarr.cri_runtime.pod.hooks import Hooks
+from knarr.cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
+from knarr.cri_runtime.pod.shim_client import Supervisor, Zygote
 from knarr.linux.trees import remove_tree
 
 log = logging.getLogger(__name__)
@@ -48,7 +48,7 @@ class ImageLike(Protocol):
 
 
 class Images(Protocol):
-    """The part of :class:`cri_runtime.images.storage.store.ImageStore` that this package needs; see there."""
+    """The part of :class:`knarr.cri_runtime.images.storage.store.ImageStore` that this package needs; see there."""
 
     def get(self, reference: str, removed: bool = False) -> ImageLike:
         """An :class:`ImageLike`. ``removed``: also a removed one that is pinned, by its id. Raises ImageNotFound."""

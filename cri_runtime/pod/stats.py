@@ -5,11 +5,11 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
-from cri_runtime.cgroups import Usage
-from cri_runtime.pod.layer_usage import LayerUsage
-from cri_runtime.pod.state import Container, RuntimeState, Sandbox
+from knarr.cri_runtime.cgroups import Usage
+from knarr.cri_runtime.pod.layer_usage import LayerUsage
+from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from knarr.linux import procfs
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 class Stats:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cri_runtime.pod.errors import InvalidConfig, UnknownUser
+from knarr.cri_runtime.pod.errors import InvalidConfig, UnknownUser
 from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
 from knarr.linux.paths import Held, openat2
 from knarr.linux.privileges import PRIVILEGES

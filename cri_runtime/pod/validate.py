@@ -8,11 +8,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.extensions import uses_node_hostname
-from cri_runtime.pod.users import ID_MAX
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.extensions import uses_node_hostname
+from knarr.cri_runtime.pod.users import ID_MAX
 from knarr.linux.privileges import PRIVILEGES
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 if TYPE_CHECKING:
     from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper

@@ -1,23 +1,19 @@
-"""``python -m cri_runtime.registry``: the OCI registry."""
+"""``python -m knarr.cri_runtime.registry``: the OCI registry."""
 
 import argparse
 from pathlib import Path
-from runpy import run_path
 
-if __name__ == "__main__":  # check before the imports below, since another installed package may shadow ours
-    run_path(str(Path(__file__).parents[2] / "knarr/installation/shadowing.py"))["check"]("protos")
-
-from cri_runtime.images.client.hosts import load_registries
-from cri_runtime.registry.app import PUSHES
-from cri_runtime.registry.garbage_collection import Policy
-from cri_runtime.registry.serve import Options, serve
+from knarr.cri_runtime.images.client.hosts import load_registries
+from knarr.cri_runtime.registry.app import PUSHES
+from knarr.cri_runtime.registry.garbage_collection import Policy
+from knarr.cri_runtime.registry.serve import Options, serve
 from knarr.processes.process import add_flags, configure_logging, run
 
 
 def main() -> None:
     """Parse the flags and serve until SIGTERM."""
     parser = argparse.ArgumentParser(
-        prog="python -m cri_runtime.registry",
+        prog="python -m knarr.cri_runtime.registry",
         description="An OCI distribution-spec 1.1 registry. SIGUSR1 collects garbage.",
     )
     parser.add_argument(

@@ -8,17 +8,17 @@ from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
-from cri_runtime.images.errors import ContentMismatch, InvalidDigest, RegistryError
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, OCI_INDEX, Descriptor
-from cri_runtime.registry import errors
-from cri_runtime.registry.manifests import ManifestInfo, read_manifest, referrers_index
-from cri_runtime.registry.metrics import RegistryMetrics
-from cri_runtime.registry.mirror import Mirror
-from cri_runtime.registry.repositories import Repositories, Repository, is_tag
-from cri_runtime.registry.uploads import Upload, Uploads
-from cri_runtime.registry.users import Users
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.errors import ContentMismatch, InvalidDigest, RegistryError
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, OCI_INDEX, Descriptor
+from knarr.cri_runtime.registry import errors
+from knarr.cri_runtime.registry.manifests import ManifestInfo, read_manifest, referrers_index
+from knarr.cri_runtime.registry.metrics import RegistryMetrics
+from knarr.cri_runtime.registry.mirror import Mirror
+from knarr.cri_runtime.registry.repositories import Repositories, Repository, is_tag
+from knarr.cri_runtime.registry.uploads import Upload, Uploads
+from knarr.cri_runtime.registry.users import Users
 from knarr.linux.socket_owner import owner_of
 
 log = logging.getLogger(__name__)

@@ -15,12 +15,12 @@ import logging
 import time
 from dataclasses import dataclass
 
-from cri_runtime.images.errors import ImageError
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.registry.errors import RegistryRefusal
-from cri_runtime.registry.manifests import ManifestInfo, read_manifest
-from cri_runtime.registry.repositories import Repositories, Repository
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.errors import ImageError
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.registry.errors import RegistryRefusal
+from knarr.cri_runtime.registry.manifests import ManifestInfo, read_manifest
+from knarr.cri_runtime.registry.repositories import Repositories, Repository
 
 log = logging.getLogger(__name__)
 

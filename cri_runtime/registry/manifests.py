@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from cri_runtime.images.errors import InvalidManifest
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import (
+from knarr.cri_runtime.images.errors import InvalidManifest
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import (
     EMPTY_JSON,
     INDEXES,
     MANIFEST_BYTES_MAX,
@@ -19,7 +19,7 @@ from cri_runtime.images.oci.manifest import (
     object_in,
     parse_descriptor,
 )
-from cri_runtime.registry import errors
+from knarr.cri_runtime.registry import errors
 
 _MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+\Z", re.ASCII)
 """RFC 6838, 4.2."""

@@ -19,17 +19,17 @@ from typing import BinaryIO
 
 import aiohttp
 
-from cri_runtime.images.client.bodies import decompress, encoding_of
-from cri_runtime.images.client.hosts import Endpoint
-from cri_runtime.images.client.remote import Remote, Session, read_bounded
-from cri_runtime.images.content.blobs import BlobWriter
-from cri_runtime.images.errors import ContentMismatch, ImageError, NotInRegistry, RegistryUnavailable
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import INDEXES, MANIFEST_BYTES_MAX, MANIFESTS
-from cri_runtime.registry.errors import RegistryRefusal
-from cri_runtime.registry.manifests import read_manifest
-from cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from knarr.concurrency.tasks import in_thread, start_task
+from knarr.cri_runtime.images.client.bodies import decompress, encoding_of
+from knarr.cri_runtime.images.client.hosts import Endpoint
+from knarr.cri_runtime.images.client.remote import Remote, Session, read_bounded
+from knarr.cri_runtime.images.content.blobs import BlobWriter
+from knarr.cri_runtime.images.errors import ContentMismatch, ImageError, NotInRegistry, RegistryUnavailable
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import INDEXES, MANIFEST_BYTES_MAX, MANIFESTS
+from knarr.cri_runtime.registry.errors import RegistryRefusal
+from knarr.cri_runtime.registry.manifests import read_manifest
+from knarr.cri_runtime.registry.repositories import Repositories, Repository, is_tag
 
 log = logging.getLogger(__name__)
 

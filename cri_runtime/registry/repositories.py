@@ -23,11 +23,11 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.errors import InvalidDigest
-from cri_runtime.images.locks import KeyedLocks
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.registry import errors
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.errors import InvalidDigest
+from knarr.cri_runtime.images.locks import KeyedLocks
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.registry import errors
 from knarr.storage.files import SHARED_TEMP_PREFIX, make_directory, replace_file, sync_directory
 
 _COMPONENT = r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*"

@@ -11,14 +11,14 @@ from pathlib import Path
 
 from aiohttp import web
 
-from cri_runtime.images.client.hosts import Endpoint, Registries
-from cri_runtime.images.client.remote import Session
-from cri_runtime.registry.app import Registry
-from cri_runtime.registry.garbage_collection import Collector, Policy
-from cri_runtime.registry.mirror import Mirror
-from cri_runtime.registry.repositories import Repositories
-from cri_runtime.registry.users import load_users
 from knarr.concurrency.tasks import in_thread, start_task
+from knarr.cri_runtime.images.client.hosts import Endpoint, Registries
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.registry.app import Registry
+from knarr.cri_runtime.registry.garbage_collection import Collector, Policy
+from knarr.cri_runtime.registry.mirror import Mirror
+from knarr.cri_runtime.registry.repositories import Repositories
+from knarr.cri_runtime.registry.users import load_users
 from knarr.processes.process import DRAIN_S
 from knarr.rpc.tls import TLS
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from cri_runtime.images.content.blobs import BlobStore, BlobWriter
-from cri_runtime.registry import errors
+from knarr.cri_runtime.images.content.blobs import BlobStore, BlobWriter
+from knarr.cri_runtime.registry import errors
 
 _IDLE_S_MAX = 3600.0
 

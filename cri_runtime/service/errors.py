@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import grpc
 
-from cri_runtime.cgroups.base import CgroupError
-from cri_runtime.images.errors import AmbiguousId as AmbiguousImageId
-from cri_runtime.images.errors import ImageError, ImageInputError, ImageNotFound
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.pod import errors
-from cri_runtime.pod.events import Lagging
-from cri_runtime.pod.extensions import START_FAILURE
-from cri_runtime.service.streaming import TooManyPending
-from cri_runtime.shim import failures
+from knarr.cri_runtime.cgroups.base import CgroupError
+from knarr.cri_runtime.images.errors import AmbiguousId as AmbiguousImageId
+from knarr.cri_runtime.images.errors import ImageError, ImageInputError, ImageNotFound
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.pod import errors
+from knarr.cri_runtime.pod.events import Lagging
+from knarr.cri_runtime.pod.extensions import START_FAILURE
+from knarr.cri_runtime.service.streaming import TooManyPending
+from knarr.cri_runtime.shim import failures
 from knarr.formats.redaction import redact
-from protos.knarr.pods_pb2 import StartFailure
+from knarr.protos.knarr.pods_pb2 import StartFailure
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

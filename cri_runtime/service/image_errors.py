@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import grpc
 
-from cri_runtime.images import errors
+from knarr.cri_runtime.images import errors
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -7,17 +7,17 @@ from datetime import datetime
 from ipaddress import ip_address
 from pathlib import Path
 
-from cri_runtime.build.commit import NewImage
-from cri_runtime.build.execute import BuildRequest
-from cri_runtime.build.instructions import NETWORKS
-from cri_runtime.images.client.hosts import Auth
-from cri_runtime.images.errors import ImageInputError, InvalidReference
-from cri_runtime.images.oci.manifest import Descriptor
-from cri_runtime.images.oci.reference import parse
-from cri_runtime.images.storage.image import Artifact, Image
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.progress import Progress
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.build.commit import NewImage
+from knarr.cri_runtime.build.execute import BuildRequest
+from knarr.cri_runtime.build.instructions import NETWORKS
+from knarr.cri_runtime.images.client.hosts import Auth
+from knarr.cri_runtime.images.errors import ImageInputError, InvalidReference
+from knarr.cri_runtime.images.oci.manifest import Descriptor
+from knarr.cri_runtime.images.oci.reference import parse
+from knarr.cri_runtime.images.storage.image import Artifact, Image
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.progress import Progress
+from knarr.protos.knarr import images_pb2 as pb
 
 _CREATED = "org.opencontainers.image.created"
 

@@ -7,19 +7,19 @@ from pathlib import Path
 
 import grpc
 
-from cri_runtime.build.execute import Builder
-from cri_runtime.images.client.hosts import load_registries
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.storage.workloads import WorkloadImages
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
-from cri_runtime.service.images_cri import ImageService
-from cri_runtime.service.images_knarr import Images
-from cri_runtime.service.streaming import StreamingServer
 from knarr.concurrency.tasks import in_thread
-from protos.cri import runtime_pb2_grpc
-from protos.knarr import images_pb2_grpc
+from knarr.cri_runtime.build.execute import Builder
+from knarr.cri_runtime.images.client.hosts import load_registries
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.storage.workloads import WorkloadImages
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.service.images_cri import ImageService
+from knarr.cri_runtime.service.images_knarr import Images
+from knarr.cri_runtime.service.streaming import StreamingServer
+from knarr.protos.cri import runtime_pb2_grpc
+from knarr.protos.knarr import images_pb2_grpc
 
 IMAGE_SERVICES = ("runtime.v1.ImageService", "knarr.images.v1.Images")
 """The names of the services, for gRPC health checks and reflection."""

@@ -7,17 +7,17 @@ import time
 
 import grpc
 
-from cri_runtime.build.cache import BuildCache
-from cri_runtime.images.client.hosts import Auth
-from cri_runtime.images.errors import ImageInputError, ImageNotFound
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.storage.workloads import WorkloadImages
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.service.image_errors import translate_cri_errors
 from knarr.concurrency.tasks import in_thread
-from protos.cri import runtime_pb2 as pb
-from protos.cri import runtime_pb2_grpc
+from knarr.cri_runtime.build.cache import BuildCache
+from knarr.cri_runtime.images.client.hosts import Auth
+from knarr.cri_runtime.images.errors import ImageInputError, ImageNotFound
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.storage.workloads import WorkloadImages
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.service.image_errors import translate_cri_errors
+from knarr.protos.cri import runtime_pb2 as pb
+from knarr.protos.cri import runtime_pb2_grpc
 
 _STREAM_BATCH = 100
 

@@ -8,21 +8,22 @@ from pathlib import Path
 
 import grpc
 
-from cri_runtime.build.commit import commit, import_archive
-from cri_runtime.build.execute import Builder, BuildRequest
-from cri_runtime.build.runner import OpenShell, Shell
-from cri_runtime.images.errors import ImageInputError
-from cri_runtime.images.host.pack import from_host
-from cri_runtime.images.layers.export import export
-from cri_runtime.images.oci.manifest import Platform
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.storage.workloads import WorkloadImages
-from cri_runtime.images.transfer import archive
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
-from cri_runtime.service.image_errors import translate_image_errors
-from cri_runtime.service.image_messages import (
+from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build.commit import commit, import_archive
+from knarr.cri_runtime.build.execute import Builder, BuildRequest
+from knarr.cri_runtime.build.runner import OpenShell, Shell
+from knarr.cri_runtime.images.errors import ImageInputError
+from knarr.cri_runtime.images.host.pack import from_host
+from knarr.cri_runtime.images.layers.export import export
+from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.storage.workloads import WorkloadImages
+from knarr.cri_runtime.images.transfer import archive
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.service.image_errors import translate_image_errors
+from knarr.cri_runtime.service.image_messages import (
     artifact_message,
     auth_of,
     history_messages,
@@ -34,12 +35,11 @@ from cri_runtime.service.image_messages import (
     to_build_request,
     to_new_image,
 )
-from cri_runtime.service.progress import Offer, stream_progress
-from cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
-from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.service.progress import Offer, stream_progress
+from knarr.cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
 from knarr.linux.id_swap import IdSwap
-from protos.knarr import images_pb2 as pb
-from protos.knarr import images_pb2_grpc
+from knarr.protos.knarr import images_pb2 as pb
+from knarr.protos.knarr import images_pb2_grpc
 
 _CHUNK_BYTES = 1 << 20
 

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 import grpc
 
 from knarr.processes.metrics import Histogram, Text
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc import http2
 from knarr.rpc.metrics_server import add_call_metrics, methods_of
-from protos.cri import runtime_pb2 as cri
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

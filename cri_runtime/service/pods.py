@@ -6,17 +6,17 @@ import re
 
 import grpc
 
-from cri_runtime.pod.diagnosis import diagnose
-from cri_runtime.pod.errors import InvalidConfig, WrongState
-from cri_runtime.pod.layout import has_layer, layout_of, move_layer
-from cri_runtime.pod.resources import limit_pod
-from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.spec_file import read_spec
-from cri_runtime.pod.state import RuntimeState
-from cri_runtime.service.errors import translate_errors
 from knarr.concurrency.tasks import in_thread
-from protos.knarr import pods_pb2
-from protos.knarr.pods_pb2_grpc import PodsServicer
+from knarr.cri_runtime.pod.diagnosis import diagnose
+from knarr.cri_runtime.pod.errors import InvalidConfig, WrongState
+from knarr.cri_runtime.pod.layout import has_layer, layout_of, move_layer
+from knarr.cri_runtime.pod.resources import limit_pod
+from knarr.cri_runtime.pod.sandboxes import Sandboxes
+from knarr.cri_runtime.pod.spec_file import read_spec
+from knarr.cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.service.errors import translate_errors
+from knarr.protos.knarr import pods_pb2
+from knarr.protos.knarr.pods_pb2_grpc import PodsServicer
 
 
 class PodsService(PodsServicer):

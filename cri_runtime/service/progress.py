@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import grpc
 
-from protos.knarr import images_pb2 as pb
+from knarr.protos.knarr import images_pb2 as pb
 
 Offer = Callable[[pb.Progress], None]
 

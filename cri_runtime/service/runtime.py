@@ -11,27 +11,27 @@ from typing import Any, TypeVar
 
 import grpc
 
-from cri_runtime.pod import metrics
-from cri_runtime.pod.containers import Containers
-from cri_runtime.pod.creation import create_container
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.events import Kind
-from cri_runtime.pod.execs import Execs, ExecSession
-from cri_runtime.pod.extensions import exec_options, exit_handler_args, opens_immediately, terminal_size
-from cri_runtime.pod.layer_usage import LayerUsage
-from cri_runtime.pod.lifecycle import require_ready
-from cri_runtime.pod.resources import update_resources
-from cri_runtime.pod.sandboxes import HANDLERS, Sandboxes
-from cri_runtime.pod.spec_file import read_spec
-from cri_runtime.pod.state import Container, RuntimeState, Sandbox
-from cri_runtime.pod.stats import Stats
-from cri_runtime.service import views
-from cri_runtime.service.errors import translate_errors
-from cri_runtime.service.streaming import TOKEN_TTL_S, Opener, Session, StreamingServer
+from knarr.cri_runtime.pod import metrics
+from knarr.cri_runtime.pod.containers import Containers
+from knarr.cri_runtime.pod.creation import create_container
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.events import Kind
+from knarr.cri_runtime.pod.execs import Execs, ExecSession
+from knarr.cri_runtime.pod.extensions import exec_options, exit_handler_args, opens_immediately, terminal_size
+from knarr.cri_runtime.pod.layer_usage import LayerUsage
+from knarr.cri_runtime.pod.lifecycle import require_ready
+from knarr.cri_runtime.pod.resources import update_resources
+from knarr.cri_runtime.pod.sandboxes import HANDLERS, Sandboxes
+from knarr.cri_runtime.pod.spec_file import read_spec
+from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
+from knarr.cri_runtime.pod.stats import Stats
+from knarr.cri_runtime.service import views
+from knarr.cri_runtime.service.errors import translate_errors
+from knarr.cri_runtime.service.streaming import TOKEN_TTL_S, Opener, Session, StreamingServer
 from knarr.installation.release import VERSION
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceServicer
 from knarr.rpc.serving import unimplemented
-from protos.cri import runtime_pb2 as cri
-from protos.cri.runtime_pb2_grpc import RuntimeServiceServicer
 
 API_VERSION = "v1"
 KUBELET_API_VERSION = "0.1.0"

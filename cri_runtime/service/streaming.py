@@ -14,9 +14,10 @@ import socket
 import ssl
 from collections.abc import Callable, Sequence
 
-from cri_runtime.service.streams.http import HEAD_BYTES, BadRequest, read_request, response
-from cri_runtime.service.streams.port_forward import Dialer
-from cri_runtime.service.streams.upgrade import (
+from knarr.concurrency.tasks import cancel_and_wait
+from knarr.cri_runtime.service.streams.http import HEAD_BYTES, BadRequest, read_request, response
+from knarr.cri_runtime.service.streams.port_forward import Dialer
+from knarr.cri_runtime.service.streams.upgrade import (
     IDLE_TIMEOUT_S,
     Command,
     Connection,
@@ -25,8 +26,7 @@ from cri_runtime.service.streams.upgrade import (
     StreamRefused,
     Target,
 )
-from cri_runtime.session import Session
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.cri_runtime.session import Session
 from knarr.streams.transport import LosslessProtocol
 
 log = logging.getLogger(__name__)

@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-from cri_runtime.images.errors import InvalidReference
-from cri_runtime.images.oci.reference import normalize
-from cri_runtime.pod import signals
-from cri_runtime.pod.records import ContainerRecord, SandboxRecord
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.images.errors import InvalidReference
+from knarr.cri_runtime.images.oci.reference import normalize
+from knarr.cri_runtime.pod import signals
+from knarr.cri_runtime.pod.records import ContainerRecord, SandboxRecord
+from knarr.protos.cri import runtime_pb2 as cri
 
 CONTAINER_STATES = {
     "created": cri.CONTAINER_CREATED,

@@ -3,18 +3,18 @@
 import os
 import sys
 
-sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))))
+sys.path.append(os.path.abspath(f"{__file__}/../../../.."))
 
 import array  # noqa: F401 -- socket.recv_fds would import it after the fork
 import json
 import socket
 
-from cri_runtime.linux.calls import REPORT_FD
-from cri_runtime.shim import init, reaper, spawn, zygote
+from knarr.cri_runtime.linux.calls import REPORT_FD
+from knarr.cri_runtime.shim import init, reaper, spawn, zygote
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.messages import Message
 
 
 def serve_older_supervisor(request: "Message") -> None:

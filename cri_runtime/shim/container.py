@@ -6,15 +6,15 @@ import signal
 import socket
 import time
 
-from cri_runtime.linux import apparmor
-from cri_runtime.linux.container_pids import signal_all
-from cri_runtime.linux.process import write
-from cri_runtime.shim import hooks, init, status_file, userns
-from cri_runtime.shim.failures import Failure, complete_error
-from cri_runtime.shim.id_emulation import IdEmulator
-from cri_runtime.shim.logs import Framer, LogFile
-from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.spawn import (
+from knarr.cri_runtime.linux import apparmor
+from knarr.cri_runtime.linux.container_pids import signal_all
+from knarr.cri_runtime.linux.process import write
+from knarr.cri_runtime.shim import hooks, init, status_file, userns
+from knarr.cri_runtime.shim.failures import Failure, complete_error
+from knarr.cri_runtime.shim.id_emulation import IdEmulator
+from knarr.cri_runtime.shim.logs import Framer, LogFile
+from knarr.cri_runtime.shim.loop import Loop
+from knarr.cri_runtime.shim.spawn import (
     STOPPED,
     HostNamespaces,
     InitProcess,
@@ -26,9 +26,9 @@ from cri_runtime.shim.spawn import (
     spawn_init,
     status_socket,
 )
-from cri_runtime.shim.status_pipe import StatusPipe
-from cri_runtime.shim.streams import Output
-from cri_runtime.shim.watchdog import Watchdog
+from knarr.cri_runtime.shim.status_pipe import StatusPipe
+from knarr.cri_runtime.shim.streams import Output
+from knarr.cri_runtime.shim.watchdog import Watchdog
 from knarr.linux import procfs
 from knarr.linux.paths import Held, openat2
 
@@ -36,9 +36,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from cri_runtime.shim.messages import Message
-    from cri_runtime.shim.spawn import SharedPidNamespace
-    from cri_runtime.shim.spec import Cgroup
+    from knarr.cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.spawn import SharedPidNamespace
+    from knarr.cri_runtime.shim.spec import Cgroup
 
 
 class Container:

@@ -3,17 +3,17 @@
 import os
 import signal
 
-from cri_runtime.shim.failures import complete_error
-from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.spawn import kill
-from cri_runtime.shim.status_pipe import StatusPipe
+from knarr.cri_runtime.shim.failures import complete_error
+from knarr.cri_runtime.shim.loop import Loop
+from knarr.cri_runtime.shim.spawn import kill
+from knarr.cri_runtime.shim.status_pipe import StatusPipe
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable
 
-    from cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.messages import Message
 
 
 class Exec:

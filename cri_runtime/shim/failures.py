@@ -4,7 +4,7 @@ import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.messages import Message
 
 EXEC, MAKE_CWD, ENTER_CWD = "exec", "make the working directory", "enter the working directory"
 """The steps whose failures clients can tell apart (``StartFailure`` in pods.proto). Supervisors outlive an upgrade, so

@@ -9,9 +9,9 @@ import os
 import select
 import signal
 
-from cri_runtime.linux.namespace import clone3
-from cri_runtime.linux.process import IGNORED
-from cri_runtime.shim.failures import Failure
+from knarr.cri_runtime.linux.namespace import clone3
+from knarr.cri_runtime.linux.process import IGNORED
+from knarr.cri_runtime.shim.failures import Failure
 from knarr.linux import compat
 from knarr.linux.paths import Held
 
@@ -19,7 +19,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from cri_runtime.shim.spec import Hook, Spec
+    from knarr.cri_runtime.shim.spec import Hook, Spec
 
 OCI_VERSION = "1.2.0"
 STATES = {

@@ -29,18 +29,18 @@ import select
 import signal
 import socket
 
-from cri_runtime.linux import ptrace
-from cri_runtime.linux.process import install_filter
-from cri_runtime.linux.seccomp_notify import NEW_LISTENER, Notification
-from cri_runtime.shim.id_tracee import CALLS_MAX, Tracee
-from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.set_ids import GROUP_CALLS, USER_CALLS, Credentials
+from knarr.cri_runtime.linux import ptrace
+from knarr.cri_runtime.linux.process import install_filter
+from knarr.cri_runtime.linux.seccomp_notify import NEW_LISTENER, Notification
+from knarr.cri_runtime.shim.id_tracee import CALLS_MAX, Tracee
+from knarr.cri_runtime.shim.loop import Loop
+from knarr.cri_runtime.shim.set_ids import GROUP_CALLS, USER_CALLS, Credentials
 from knarr.linux import procfs
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.spec import IdFilters
+    from knarr.cri_runtime.shim.spec import IdFilters
 
 NOTIFIED_CALLS = (*USER_CALLS, *GROUP_CALLS, "prctl")
 STOP_SIGNALS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)

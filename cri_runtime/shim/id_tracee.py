@@ -4,9 +4,9 @@ import os
 import sys
 from collections.abc import Generator
 
-from cri_runtime.linux import ptrace
-from cri_runtime.linux.process import write
-from cri_runtime.shim.set_ids import EFFECTIVE, REAL, Credentials
+from knarr.cri_runtime.linux import ptrace
+from knarr.cri_runtime.linux.process import write
+from knarr.cri_runtime.shim.set_ids import EFFECTIVE, REAL, Credentials
 from knarr.linux.constants import CLONE_NEWUSER
 
 CALLS_MAX = 10_000

@@ -18,12 +18,12 @@ import signal
 import socket
 import sys
 
-from cri_runtime.linux import apparmor
-from cri_runtime.linux import process as this
-from cri_runtime.linux.calls import REPORT_FD
-from cri_runtime.linux.namespace import fork_sibling, setns, unshare
-from cri_runtime.shim import id_emulation, messages, rootfs, volumes
-from cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
+from knarr.cri_runtime.linux import apparmor
+from knarr.cri_runtime.linux import process as this
+from knarr.cri_runtime.linux.calls import REPORT_FD
+from knarr.cri_runtime.linux.namespace import fork_sibling, setns, unshare
+from knarr.cri_runtime.shim import id_emulation, messages, rootfs, volumes
+from knarr.cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
 from knarr.linux import constants as linux
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, ensure, openat2
@@ -33,7 +33,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from cri_runtime.shim.spec import Process, Spec
+    from knarr.cri_runtime.shim.spec import Process, Spec
 
 SYS_ADMIN = 1 << 21
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

@@ -5,11 +5,11 @@ import select
 import socket
 from collections.abc import Callable, Iterable
 
-from cri_runtime.shim import messages
+from knarr.cri_runtime.shim import messages
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.messages import Message
 
 READ = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR
 WRITE = select.EPOLLOUT

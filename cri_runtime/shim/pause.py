@@ -21,10 +21,10 @@ import os
 import socket
 import struct
 
-from cri_runtime.linux.calls import Call, errnos, program
-from cri_runtime.linux.elf import SCRATCH, sealed_memfd
-from cri_runtime.linux.namespace import clone3, unshare
-from cri_runtime.linux.process import CAPABILITY_VERSION, close_all_but
+from knarr.cri_runtime.linux.calls import Call, errnos, program
+from knarr.cri_runtime.linux.elf import SCRATCH, sealed_memfd
+from knarr.cri_runtime.linux.namespace import clone3, unshare
+from knarr.cri_runtime.linux.process import CAPABILITY_VERSION, close_all_but
 from knarr.linux.constants import (
     AT_FDCWD,
     CLONE_NEWNS,

@@ -2,15 +2,15 @@
 
 import os
 
-from cri_runtime.linux.namespace import setdomainname, sethostname, setns
-from cri_runtime.linux.process import set_name, write
-from cri_runtime.shim.failures import Steps
+from knarr.cri_runtime.linux.namespace import setdomainname, sethostname, setns
+from knarr.cri_runtime.linux.process import set_name, write
+from knarr.cri_runtime.shim.failures import Steps
 from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.messages import Message
-    from cri_runtime.shim.spec import UserNamespace
+    from knarr.cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.spec import UserNamespace
 
 DEFAULT_SYSCTLS = (
     ("net.ipv4.ip_unprivileged_port_start", "0"),

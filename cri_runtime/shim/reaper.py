@@ -9,16 +9,16 @@ import errno
 import os
 import signal
 
-from cri_runtime.linux import calls
-from cri_runtime.linux.calls import REPORT_FD, Call
-from cri_runtime.linux.elf import sealed_memfd
-from cri_runtime.shim import init, messages
-from cri_runtime.shim.failures import EXEC, Failure
+from knarr.cri_runtime.linux import calls
+from knarr.cri_runtime.linux.calls import REPORT_FD, Call
+from knarr.cri_runtime.linux.elf import sealed_memfd
+from knarr.cri_runtime.shim import init, messages
+from knarr.cri_runtime.shim.failures import EXEC, Failure
 from knarr.linux.constants import F_SETFD, FD_CLOEXEC, PR_SET_PDEATHSIG, SIG_SETMASK
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.spec import Process
+    from knarr.cri_runtime.shim.spec import Process
 
 CODE = {
     "x86_64": bytes.fromhex(

@@ -11,9 +11,9 @@ import stat
 from collections.abc import Callable
 from contextlib import suppress
 
-from cri_runtime.linux.namespace import setns, unshare
-from cri_runtime.shim.failures import MAKE_CWD, Steps
-from cri_runtime.shim.volumes import devpts_options, map_ids, taken_by
+from knarr.cri_runtime.linux.namespace import setns, unshare
+from knarr.cri_runtime.shim.failures import MAKE_CWD, Steps
+from knarr.cri_runtime.shim.volumes import devpts_options, map_ids, taken_by
 from knarr.linux.constants import (
     CLONE_NEWCGROUP,
     MNT_DETACH,
@@ -37,7 +37,7 @@ from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.spec import Device, Spec
+    from knarr.cri_runtime.shim.spec import Device, Spec
 
 NODES = (("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0))
 LINKS = (

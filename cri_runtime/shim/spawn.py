@@ -11,17 +11,17 @@ import struct
 import time
 from collections.abc import Callable, Sequence
 
-from cri_runtime.linux.namespace import clone3, setns
-from cri_runtime.shim import hooks, init, messages, reaper, userns, volumes
-from cri_runtime.shim.failures import Failure, Steps, complete_error
+from knarr.cri_runtime.linux.namespace import clone3, setns
+from knarr.cri_runtime.shim import hooks, init, messages, reaper, userns, volumes
+from knarr.cri_runtime.shim.failures import Failure, Steps, complete_error
 from knarr.linux import compat, procfs
 from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.messages import Message
-    from cri_runtime.shim.spec import Spec
+    from knarr.cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.spec import Spec
 
     SharedPidNamespace = tuple[int, volumes.ProcMount] | tuple[()]
     """An existing process namespace and the source of its ``/proc``; empty for none."""

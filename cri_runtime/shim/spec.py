@@ -44,7 +44,7 @@ class Mount(TypedDict):
 
 
 class Cgroup(TypedDict):
-    """How a process joins the container's cgroup; see :class:`cri_runtime.cgroups.base.Join`."""
+    """How a process joins the container's cgroup; see :class:`knarr.cri_runtime.cgroups.base.Join`."""
 
     tasks: list[str]
     directory: str

@@ -9,7 +9,7 @@ import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.messages import Message
 
 FILE = "status.json"
 LAST = "status.last"

@@ -3,12 +3,12 @@
 import socket
 from collections.abc import Callable
 
-from cri_runtime.shim import messages
-from cri_runtime.shim.loop import Loop
+from knarr.cri_runtime.shim import messages
+from knarr.cri_runtime.shim.loop import Loop
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.messages import Message
 
 
 def _noop() -> None:
@@ -18,7 +18,7 @@ def _noop() -> None:
 class StatusPipe:
     """Receives the reports of one process.
 
-    ``error`` is what failed, in the form for :func:`cri_runtime.shim.failures.complete_error`. ``child_pid`` is the pid
+    ``error`` is what failed, in the form for ``cri_runtime.shim.failures.complete_error``. ``child_pid`` is the pid
     of the process that continues in place of the first, or that reported the failure, or -1. Other processes may obtain
     the socket, so an unexpected message closes it.
     """

@@ -5,8 +5,8 @@ import fcntl
 import os
 import time
 
-from cri_runtime.shim.logs import Framer, LogFile, timestamp
-from cri_runtime.shim.loop import WRITE, Loop
+from knarr.cri_runtime.shim.logs import Framer, LogFile, timestamp
+from knarr.cri_runtime.shim.loop import WRITE, Loop
 
 CHUNK_BYTES = 64 << 10
 F_SETPIPE_SZ = 1031

@@ -11,17 +11,17 @@ import os
 import signal
 import socket
 
-from cri_runtime.linux.namespace import loopback_up, unshare
-from cri_runtime.linux.process import prctl, set_name
-from cri_runtime.shim import messages, pause, termination, userns
-from cri_runtime.shim.container import Container
-from cri_runtime.shim.execs import Exec
-from cri_runtime.shim.failures import Failure, Steps
-from cri_runtime.shim.id_emulation import IdEmulator
-from cri_runtime.shim.loop import Channel, Loop, close_all
-from cri_runtime.shim.pod_setup import DEFAULT_SYSCTLS, apply_settings, enter_namespace, make_shm, write_sysctl
-from cri_runtime.shim.spawn import HostNamespaces, set_size
-from cri_runtime.shim.volumes import ProcMount
+from knarr.cri_runtime.linux.namespace import loopback_up, unshare
+from knarr.cri_runtime.linux.process import prctl, set_name
+from knarr.cri_runtime.shim import messages, pause, termination, userns
+from knarr.cri_runtime.shim.container import Container
+from knarr.cri_runtime.shim.execs import Exec
+from knarr.cri_runtime.shim.failures import Failure, Steps
+from knarr.cri_runtime.shim.id_emulation import IdEmulator
+from knarr.cri_runtime.shim.loop import Channel, Loop, close_all
+from knarr.cri_runtime.shim.pod_setup import DEFAULT_SYSCTLS, apply_settings, enter_namespace, make_shm, write_sysctl
+from knarr.cri_runtime.shim.spawn import HostNamespaces, set_size
+from knarr.cri_runtime.shim.volumes import ProcMount
 from knarr.linux import compat, procfs
 from knarr.linux.constants import (
     CLONE_NEWIPC,
@@ -39,9 +39,9 @@ from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.messages import Message
-    from cri_runtime.shim.spawn import SharedPidNamespace
-    from cri_runtime.shim.spec import Spec
+    from knarr.cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.spawn import SharedPidNamespace
+    from knarr.cri_runtime.shim.spec import Spec
 
     Result = tuple[Message, tuple[int, ...]]
 
@@ -49,7 +49,7 @@ SOCKET = "supervisor.sock"
 NETNS = "netns"
 SHARED = "shared"
 """A small tmpfs in the pod's directory, for what its containers share: ``shm``, and the files of
-:mod:`cri_runtime.pod.files`."""
+:mod:`knarr.cri_runtime.pod.files`."""
 SHM = "shm"
 SPARE = "knarr-spare"
 """The process name of a supervisor that has no pod yet."""

@@ -14,13 +14,13 @@ import select
 import signal
 import time
 
-from cri_runtime.linux.namespace import clone3
-from cri_runtime.linux.process import close_all_but, prctl
-from cri_runtime.shim.container import Container
-from cri_runtime.shim.execs import Exec
-from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.spawn import kill
 from knarr.containers import stop_plan
+from knarr.cri_runtime.linux.namespace import clone3
+from knarr.cri_runtime.linux.process import close_all_but, prctl
+from knarr.cri_runtime.shim.container import Container
+from knarr.cri_runtime.shim.execs import Exec
+from knarr.cri_runtime.shim.loop import Loop
+from knarr.cri_runtime.shim.spawn import kill
 from knarr.linux.constants import PR_SET_PDEATHSIG
 from knarr.linux.paths import Held
 
@@ -28,8 +28,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from cri_runtime.shim.spec import Stop
     from knarr.containers.stop_plan import PreStop
+    from knarr.cri_runtime.shim.spec import Stop
 
 INTERVAL_S = 0.05
 """How often :meth:`Termination.advance` is called."""

@@ -7,15 +7,15 @@ and the pod's processes can do to them what an unprivileged user can. Source: us
 import os
 import signal
 
-from cri_runtime.linux.namespace import clone3, setns, unshare
-from cri_runtime.linux.process import write
+from knarr.cri_runtime.linux.namespace import clone3, setns, unshare
+from knarr.cri_runtime.linux.process import write
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.id_swap import IdSwap, swapped_map
 from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.spec import Spec, UserNamespace
+    from knarr.cri_runtime.shim.spec import Spec, UserNamespace
 
 KINDS = ("net", "uts", "ipc")
 

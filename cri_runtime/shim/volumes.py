@@ -10,8 +10,8 @@ import errno
 import os
 import stat
 
-from cri_runtime.linux.namespace import setns
-from cri_runtime.shim.failures import Steps
+from knarr.cri_runtime.linux.namespace import setns
+from knarr.cri_runtime.shim.failures import Steps
 from knarr.linux.constants import (
     CLONE_NEWNS,
     MNT_DETACH,
@@ -46,7 +46,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from cri_runtime.shim.spec import Mount, Spec, UserNamespace
+    from knarr.cri_runtime.shim.spec import Mount, Spec, UserNamespace
 
 PROPAGATION = {"private": MS_PRIVATE, "slave": MS_SLAVE, "shared": MS_SHARED}
 LXCFS = tuple(f"/proc/{name}" for name in ("cpuinfo", "diskstats", "loadavg", "meminfo", "stat", "swaps", "uptime"))

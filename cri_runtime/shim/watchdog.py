@@ -11,10 +11,10 @@ import functools
 import os
 import signal
 
-from cri_runtime.linux.calls import Call, program
-from cri_runtime.linux.elf import SCRATCH, sealed_memfd
-from cri_runtime.linux.namespace import clone3
-from cri_runtime.linux.process import close_all_but
+from knarr.cri_runtime.linux.calls import Call, program
+from knarr.cri_runtime.linux.elf import SCRATCH, sealed_memfd
+from knarr.cri_runtime.linux.namespace import clone3
+from knarr.cri_runtime.linux.process import close_all_but
 from knarr.linux import compat
 from knarr.linux.constants import PR_SET_DUMPABLE
 from knarr.linux.paths import Held

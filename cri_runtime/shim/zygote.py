@@ -6,10 +6,10 @@ import os
 import signal
 import socket
 
-from cri_runtime.linux.namespace import setns
-from cri_runtime.linux.process import IGNORED, prctl, set_name
-from cri_runtime.shim import messages, pause, supervisor, watchdog
-from cri_runtime.shim.spawn import HostNamespaces
+from knarr.cri_runtime.linux.namespace import setns
+from knarr.cri_runtime.linux.process import IGNORED, prctl, set_name
+from knarr.cri_runtime.shim import messages, pause, supervisor, watchdog
+from knarr.cri_runtime.shim.spawn import HostNamespaces
 from knarr.linux.constants import PR_SET_DUMPABLE
 
 

@@ -12,25 +12,25 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.api.cluster import apiservers
-from control.api.cluster.nodes import host_address
-from control.api.errors import ApiError, NotFound
-from control.api.meta import condition_is
-from ctl.local.host import processes, supervisor_client
-from ctl.local.host.clients import api_servers, client_of, kubelet_of, other_nodes
-from ctl.local.host.converge import Reporter, missing
-from ctl.local.membership.members import IF_MOVED
-from ctl.local.state import addresses
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.resolution import resolve_settings
-from ctl.local.state.settings import read_settings
+from knarr.control.api.cluster import apiservers
+from knarr.control.api.cluster.nodes import host_address
+from knarr.control.api.errors import ApiError, NotFound
+from knarr.control.api.meta import condition_is
+from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.host.clients import api_servers, client_of, kubelet_of, other_nodes
+from knarr.ctl.local.host.converge import Reporter, missing
+from knarr.ctl.local.membership.members import IF_MOVED
+from knarr.ctl.local.state import addresses
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.state.settings import read_settings
 from knarr.storage.files import replace_file
 
 if TYPE_CHECKING:
-    from protos.k8s.core_v1_pb2 import Node
+    from knarr.protos.k8s.core_v1_pb2 import Node
 
 TIMEOUT_S = 10.0
 """How long a node may take to respond."""
@@ -75,7 +75,7 @@ async def _stop(running: Iterable[processes.Process]) -> None:
 def check_own_node(cluster: LocalCluster, report: Reporter) -> None:
     """Before a joined host starts, check the state of its node. Raises LocalClusterError if another host has taken it
     over."""
-    from protos.k8s.core_v1_pb2 import Node
+    from knarr.protos.k8s.core_v1_pb2 import Node
 
     settings = cluster.settings
 
@@ -120,9 +120,9 @@ async def notify_nodes(cluster: LocalCluster) -> list[str]:
     """
     import grpc
 
+    from knarr.protos.knarr.node_pb2 import MovedRequest
+    from knarr.protos.knarr.node_pb2_grpc import NodeStub
     from knarr.rpc.serving import open_channel
-    from protos.knarr.node_pb2 import MovedRequest
-    from protos.knarr.node_pb2_grpc import NodeStub
 
     settings = cluster.settings
     request = MovedRequest(
@@ -161,7 +161,7 @@ def lan_range_error(cluster: LocalCluster) -> str:
 
 async def publish_lan_range(cluster: LocalCluster) -> None:
     """Publish the range for load balancers, which the cluster's other hosts then apply. Raises ApiError."""
-    from protos.k8s.core_v1_pb2 import ConfigMap
+    from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
     async with client_of(cluster) as client:
         with suppress(NotFound):  # the cluster has no other hosts

@@ -13,32 +13,32 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ctl.admin.down import bring_down
-from ctl.admin.snapshot import partial_file, save_to
-from ctl.admin.up import bring_up
-from ctl.client.context import Context
-from ctl.lib.console.spinner import spinner
-from ctl.lib.parsing import cli
-from ctl.local.backup import full
-from ctl.local.backup.archive import FORMAT as FORMAT
-from ctl.local.backup.archive import STORE, pack, settings_of, unpack
-from ctl.local.backup.restore import populate
-from ctl.local.backup.scratch import partial_directory
-from ctl.local.backup.volumes import VolumeRelocation
-from ctl.local.external_etcd import flags as etcd
-from ctl.local.host import processes, supervisor_client
-from ctl.local.host.rootless.namespaces import as_root
-from ctl.local.host.runtime import ensure_runtime
-from ctl.local.state import components
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError, NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.losses import check_backup_keys
-from ctl.local.state.owned_files import SCRATCH_PREFIX
-from ctl.local.state.resolution import check, node_address, resolve_settings
-from ctl.local.state.settings import Settings, flag, read_settings, write_settings
-from ctl.local.state.staging import staged
+from knarr.ctl.admin.down import bring_down
+from knarr.ctl.admin.snapshot import partial_file, save_to
+from knarr.ctl.admin.up import bring_up
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.backup import full
+from knarr.ctl.local.backup.archive import FORMAT as FORMAT
+from knarr.ctl.local.backup.archive import STORE, pack, settings_of, unpack
+from knarr.ctl.local.backup.restore import populate
+from knarr.ctl.local.backup.scratch import partial_directory
+from knarr.ctl.local.backup.volumes import VolumeRelocation
+from knarr.ctl.local.external_etcd import flags as etcd
+from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.local.host.runtime import ensure_runtime
+from knarr.ctl.local.state import components
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.losses import check_backup_keys
+from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
+from knarr.ctl.local.state.resolution import check, node_address, resolve_settings
+from knarr.ctl.local.state.settings import Settings, flag, read_settings, write_settings
+from knarr.ctl.local.state.staging import staged
 from knarr.storage.files import make_directory
 
 BACKUPS_MAX = 10
@@ -145,8 +145,8 @@ def _stopped(cluster: LocalCluster) -> Iterator[None]:
 
 def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:
     """Write a snapshot of a store that is not running. Raises LocalClusterError, OSError."""
-    from raftstore.errors import StorageError
-    from raftstore.snapshot import salvage
+    from knarr.raftstore.errors import StorageError
+    from knarr.raftstore.snapshot import salvage
 
     (scratch / "database").mkdir()
     try:
@@ -158,8 +158,8 @@ def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:
 def _save_objects(cluster: LocalCluster, file: Path, scratch: Path) -> None:
     """Write the cluster's objects in etcd to a snapshot of the built-in store's format. Raises LocalClusterError,
     OSError."""
-    from ctl.local.external_etcd.transfer import read_objects
-    from raftstore.snapshot import write
+    from knarr.ctl.local.external_etcd.transfer import read_objects
+    from knarr.raftstore.snapshot import write
 
     (scratch / "database").mkdir()
     write(file, scratch / "database", asyncio.run(read_objects(cluster)))

@@ -7,15 +7,15 @@ import asyncio
 from collections.abc import Mapping
 from functools import cache
 
-from control.api.security import revocations
-from ctl.client import cluster_kubeconfig
-from ctl.local.host.clients import client_of
-from ctl.local.membership.worker_certificates import renew_worker
-from ctl.local.state import pki
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
+from knarr.control.api.security import revocations
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.membership.worker_certificates import renew_worker
+from knarr.ctl.local.state import pki
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import read_settings
 
 
 def renew_certificates(layout: Layout) -> None:
@@ -40,7 +40,7 @@ def renew_certificates(layout: Layout) -> None:
 
 def renew_logins(cluster: LocalCluster) -> list[str]:
     """Renew the users' certificates, and update the copies in kubeconfigs. Returns what failed."""
-    from control.client import errors
+    from knarr.control.client import errors
 
     revoked = cache(lambda: asyncio.run(_read_revocations(cluster)))
     problems = []
@@ -54,8 +54,8 @@ def renew_logins(cluster: LocalCluster) -> list[str]:
 
 
 async def _read_revocations(cluster: LocalCluster) -> Mapping[str, int]:
-    from control.client import errors
-    from protos.k8s.core_v1_pb2 import ConfigMap
+    from knarr.control.client import errors
+    from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
     async with client_of(cluster) as client:
         try:

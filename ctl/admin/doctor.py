@@ -2,12 +2,12 @@
 
 from typing import TYPE_CHECKING
 
-from ctl.client.context import Context
-from ctl.lib.errors import Failure
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import Failure
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from ctl.local.state.cluster import LocalCluster
+    from knarr.ctl.local.state.cluster import LocalCluster
 
 
 @cli.command()
@@ -27,14 +27,14 @@ def doctor(
     checks the requirements of a rootless cluster.
     """
     if apparmor_profile:
-        from ctl.local.host.rootless.apparmor import profile_text
+        from knarr.ctl.local.host.rootless.apparmor import profile_text
 
         cli.echo(profile_text(), nl=False)
         return
-    from ctl.local.doctor import report
-    from ctl.local.doctor.checks import CHECKS
-    from ctl.local.doctor.facts import Facts
-    from ctl.local.doctor.finding import run_checks
+    from knarr.ctl.local.doctor import report
+    from knarr.ctl.local.doctor.checks import CHECKS
+    from knarr.ctl.local.doctor.facts import Facts
+    from knarr.ctl.local.doctor.finding import run_checks
 
     results = run_checks(CHECKS, Facts(context.layout))
     cli.echo(report.as_json(results) if output_format == "json" else report.as_text(results))
@@ -44,19 +44,19 @@ def doctor(
 
 def warn(cluster: "LocalCluster") -> None:
     """Print warnings about what will not work in the cluster that is about to start. Runs only the quick checks."""
-    from ctl.local.doctor import report
-    from ctl.local.doctor.checks import QUICK
-    from ctl.local.doctor.facts import Facts
-    from ctl.local.doctor.finding import run_checks
+    from knarr.ctl.local.doctor import report
+    from knarr.ctl.local.doctor.checks import QUICK
+    from knarr.ctl.local.doctor.facts import Facts
+    from knarr.ctl.local.doctor.finding import run_checks
 
     cli.echo(report.warnings(run_checks(QUICK, Facts(cluster.layout, cluster.settings))), nl=False, err=True)
 
 
 def note_logout(cluster: "LocalCluster") -> None:
     """Print a note with the remedy if the cluster will stop when its user logs out."""
-    from ctl.local.doctor.cgroups import session
-    from ctl.local.doctor.facts import Facts
-    from ctl.local.doctor.finding import Check, Level, run_checks
+    from knarr.ctl.local.doctor.cgroups import session
+    from knarr.ctl.local.doctor.facts import Facts
+    from knarr.ctl.local.doctor.finding import Check, Level, run_checks
 
     for _, finding in run_checks([Check("", session)], Facts(cluster.layout, cluster.settings)):
         if finding.level is Level.NOTE and not finding.is_unseen:

@@ -8,30 +8,30 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from ctl.client import cluster_kubeconfig
-from ctl.client.context import Context, is_listening
-from ctl.client.docker.activation import ensure_engine
-from ctl.client.docker.engine import Client
-from ctl.lib.console.spinner import spinner
-from ctl.lib.directories import remove_tree
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.local.host import cleanup, docker_socket, firewall, processes, supervisor_client, systemd
-from ctl.local.host.clients import client_of
-from ctl.local.host.converge import STOP_GRACE_S, Reporter, converge
-from ctl.local.host.ports import TEARDOWN_DEADLINE_S, check_network
-from ctl.local.host.rootless.namespaces import as_root
-from ctl.local.state import owned_files
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, components, runtime
-from ctl.local.state.errors import Leftovers, LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import discard_staged, exclusive
-from ctl.local.state.nodes import nodes
-from ctl.local.state.reservations import release
-from ctl.local.state.settings import read_settings
 from knarr.containers.stop_plan import TIMEOUT_S
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.client.context import Context, is_listening
+from knarr.ctl.client.docker.activation import ensure_engine
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.directories import remove_tree
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.local.host import cleanup, docker_socket, firewall, processes, supervisor_client, systemd
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.host.converge import STOP_GRACE_S, Reporter, converge
+from knarr.ctl.local.host.ports import TEARDOWN_DEADLINE_S, check_network
+from knarr.ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.local.state import owned_files
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, components, runtime
+from knarr.ctl.local.state.errors import Leftovers, LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import discard_staged, exclusive
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.reservations import release
+from knarr.ctl.local.state.settings import read_settings
 
 STOP_BEFORE_PODS = ("hollow", "controllers", "scheduler")
 """The kubelets stop before these, so that they do not restart pods."""
@@ -115,7 +115,7 @@ def _check_purge(layout: Layout) -> None:
     settings = read_settings(layout)
     if not settings.members:
         return
-    from ctl.local.membership import controlplane  # imported late: a single-host cluster does not need it
+    from knarr.ctl.local.membership import controlplane  # imported late: a single-host cluster does not need it
 
     if names := controlplane.others(LocalCluster(layout, settings)):
         raise LocalClusterError(
@@ -138,7 +138,7 @@ def _objects_in_etcd(layout: Layout) -> str:
     """The note about objects in an external etcd cluster, which knarr never removes."""
     if not layout.settings.exists() or not (settings := read_settings(layout)).store:
         return ""
-    from ctl.local.external_etcd.ownership import removal_command
+    from knarr.ctl.local.external_etcd.ownership import removal_command
 
     return f"its objects remain in etcd: '{removal_command(settings)}' removes them"
 
@@ -228,7 +228,7 @@ async def _stop_all(
         if name in by_name:
             await _stop(by_name[name], report)
     if settings.runtime and layout.foreign_socket.is_symlink():
-        from ctl.local.host.external_runtime import remove_pods
+        from knarr.ctl.local.host.external_runtime import remove_pods
 
         if count := await remove_pods(cluster):
             report(f"removed {count} pod{'s' if count > 1 else ''} from {settings.runtime}")
@@ -247,9 +247,9 @@ async def _stop(running: _Running, report: Reporter) -> None:
 
 async def _stop_workloads(cluster: LocalCluster, report: Reporter, timeout_s: float) -> None:
     """Stop the pods and containers of all nodes concurrently. What is left afterwards is killed by its removal."""
-    from cri_runtime.pod.extensions import is_restartable
-    from ctl.local.host import pod_shutdown
-    from ctl.local.host.external_runtime import OWNER
+    from knarr.cri_runtime.pod.extensions import is_restartable
+    from knarr.ctl.local.host import pod_shutdown
+    from knarr.ctl.local.host.external_runtime import OWNER
 
     layout, settings = cluster.layout, cluster.settings
     stops: dict[str, pod_shutdown.Stop] = {}
@@ -290,10 +290,10 @@ async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, r
     """Stop and remove every pod sandbox of a node. ``keep``: only stop those of ``ctl container``."""
     if not await _revive_runtime(layout, files, node_runtime):
         return
-    from cri_runtime.pod.extensions import is_restartable
+    from knarr.cri_runtime.pod.extensions import is_restartable
+    from knarr.protos.cri import runtime_pb2 as cri
+    from knarr.protos.cri import runtime_pb2_grpc
     from knarr.rpc.serving import open_channel
-    from protos.cri import runtime_pb2 as cri
-    from protos.cri import runtime_pb2_grpc
 
     async with open_channel(files.runtime_endpoint) as channel:
         stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
@@ -320,7 +320,7 @@ def _stop_containers(files: Layout, report: Reporter, timeout_s: float) -> int:
 
 
 async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
-    from protos.cri import runtime_pb2 as cri
+    from knarr.protos.cri import runtime_pb2 as cri
 
     request = {"pod_sandbox_id": sandbox_id}
     await stub.StopPodSandbox(cri.StopPodSandboxRequest(**request), timeout=TEARDOWN_DEADLINE_S)  # type: ignore[attr-defined]
@@ -382,9 +382,9 @@ def purge_state(layout: Layout) -> list[str]:
 
 async def delete_hollow_nodes(cluster: LocalCluster) -> None:
     """Delete the objects of all hollow nodes. If the API server is down they remain, and later count as lost."""
-    from control.api.cluster.nodes import HOLLOW
-    from control.client import errors
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.api.cluster.nodes import HOLLOW
+    from knarr.control.client import errors
+    from knarr.protos.k8s import core_v1_pb2 as core
 
     try:
         async with client_of(cluster, timeout_s=DELETE_HOLLOW_TIMEOUT_S) as client:

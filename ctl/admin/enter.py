@@ -5,10 +5,10 @@ import signal
 import subprocess
 from collections.abc import Sequence
 
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.rootless.namespaces import as_root
 
 
 @cli.command(options_first=True)

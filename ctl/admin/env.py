@@ -4,14 +4,14 @@ import os
 import shlex
 from pathlib import Path
 
-import protos
-from ctl.client.context import Context
-from ctl.lib.defaults import rootless_user
-from ctl.lib.parsing import cli
-from ctl.local.host.clients import store_access
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
+from knarr import protos
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.clients import store_access
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import read_settings
 
 DOCKER_OVERRIDES = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER")
 """With these, Docker's clients would expect TLS or use another daemon."""
@@ -58,7 +58,7 @@ def _cluster_variables(layout: Layout) -> dict[str, str]:
         "KNARR_CA": str(tls.ca),
         "KNARR_CERT": str(tls.cert),
         "KNARR_KEY": str(tls.key),
-        "KNARR_PROTOS": str(Path(protos.__path__[0]).parent),
+        "KNARR_PROTOS": str(Path(protos.__path__[0]).resolve().parent),
         "KNARR_REGISTRY": settings.address("registry"),
     }
     if settings.rest:

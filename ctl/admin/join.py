@@ -8,32 +8,32 @@ from ipaddress import ip_address, ip_network
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from control.api.security import jointokens, nodecertificates
-from ctl.admin.down import bring_down, purge_state
-from ctl.admin.up import bring_up
-from ctl.client import cluster_kubeconfig
-from ctl.client.context import Context
-from ctl.lib.console.spinner import spinner
-from ctl.lib.directories import set_aside
-from ctl.lib.parsing import cli
-from ctl.local.host import external_runtime, supervisor_client
-from ctl.local.host.clients import peer_of
-from ctl.local.host.firewall import firewall_warnings
-from ctl.local.host.ports import check_available
-from ctl.local.host.rootless.namespaces import as_root
-from ctl.local.membership import controlplane, discovery, kubeadm
-from ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, read_shared
-from ctl.local.membership.discovery import DiscoveredCluster, Refused
-from ctl.local.state.addresses import interface_of, reachable, source_for
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import SERVING, components
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.errors import LocalClusterError, NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.nodes import nodes
-from ctl.local.state.resolution import check, node_address, node_name_of
-from ctl.local.state.settings import Settings, flag, read_settings, write_settings
+from knarr.control.api.security import jointokens, nodecertificates
+from knarr.ctl.admin.down import bring_down, purge_state
+from knarr.ctl.admin.up import bring_up
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.directories import set_aside
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host import external_runtime, supervisor_client
+from knarr.ctl.local.host.clients import peer_of
+from knarr.ctl.local.host.firewall import firewall_warnings
+from knarr.ctl.local.host.ports import check_available
+from knarr.ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.local.membership import controlplane, discovery, kubeadm
+from knarr.ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, read_shared
+from knarr.ctl.local.membership.discovery import DiscoveredCluster, Refused
+from knarr.ctl.local.state.addresses import interface_of, reachable, source_for
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import SERVING, components
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.resolution import check, node_address, node_name_of
+from knarr.ctl.local.state.settings import Settings, flag, read_settings, write_settings
 from knarr.rpc.tls import default_context
 from knarr.storage.files import replace_file
 

@@ -5,32 +5,32 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from control.api.cluster.nodes import LEFT, admin_taints, host_address
-from control.api.kinds import by_message
-from control.api.storage import claims
-from control.client import Client, errors
-from ctl.admin.down import bring_down, purge_state
-from ctl.client import cluster_kubeconfig
-from ctl.client.context import Context
-from ctl.client.objects.deletion import wait_until_gone
-from ctl.client.objects.nodes import force_drain
-from ctl.client.objects.targets import Target
-from ctl.lib.console.spinner import spinner
-from ctl.lib.errors import explain
-from ctl.lib.parsing import cli
-from ctl.local.host import processes, supervisor_client
-from ctl.local.host.converge import STOP_GRACE_S
-from ctl.local.host.readiness import waiting_for
-from ctl.local.host.rootless.namespaces import as_root
-from ctl.local.membership import controlplane
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import kubelet
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.lock import exclusive
-from ctl.local.state.nodes import Node, nodes
-from ctl.local.state.settings import Settings, read_settings
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.cluster.nodes import LEFT, admin_taints, host_address
+from knarr.control.api.kinds import by_message
+from knarr.control.api.storage import claims
+from knarr.control.client import Client, errors
+from knarr.ctl.admin.down import bring_down, purge_state
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.deletion import wait_until_gone
+from knarr.ctl.client.objects.nodes import force_drain
+from knarr.ctl.client.objects.targets import Target
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.errors import explain
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.host.converge import STOP_GRACE_S
+from knarr.ctl.local.host.readiness import waiting_for
+from knarr.ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.local.membership import controlplane
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import kubelet
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.nodes import Node, nodes
+from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.protos.k8s import core_v1_pb2 as core
 
 DELETION_S = 25.0
 """How long a leaving host waits for the controller to delete its node, in seconds."""

@@ -6,35 +6,35 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from control.api import errors
-from control.api.cluster.nodes import CONTROL_PLANE, HOLLOW
-from control.api.security import jointokens
-from ctl.admin.down import bring_down
-from ctl.admin.up import bring_up
-from ctl.client import cluster_kubeconfig
-from ctl.client.context import Context
-from ctl.lib.console.spinner import spinner
-from ctl.lib.directories import set_aside
-from ctl.lib.parsing import cli
-from ctl.local.backup.restore import initialize_store
-from ctl.local.host import supervisor_client
-from ctl.local.host.clients import client_of
-from ctl.local.host.rootless.namespaces import as_root
-from ctl.local.membership import controlplane, members
-from ctl.local.membership.join_bundle import CA_FILES
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError, NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.nodes import nodes
-from ctl.local.state.owned_files import SCRATCH_PREFIX
-from ctl.local.state.resolution import resolve_settings
-from ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.control.api import errors
+from knarr.control.api.cluster.nodes import CONTROL_PLANE, HOLLOW
+from knarr.control.api.security import jointokens
+from knarr.ctl.admin.down import bring_down
+from knarr.ctl.admin.up import bring_up
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.directories import set_aside
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.backup.restore import initialize_store
+from knarr.ctl.local.host import supervisor_client
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.local.membership import controlplane, members
+from knarr.ctl.local.membership.join_bundle import CA_FILES
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
+from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.raftstore.errors import EtcdError, StorageError
+from knarr.raftstore.peerclient import leader_of
+from knarr.raftstore.snapshot import salvage
 from knarr.storage.files import sync_directory
-from protos.k8s import core_v1_pb2 as core
-from raftstore.errors import EtcdError, StorageError
-from raftstore.peerclient import leader_of
-from raftstore.snapshot import salvage
 
 
 @cli.command()

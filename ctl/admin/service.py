@@ -1,4 +1,4 @@
-"""The program that systemd and the supervisor run: ``python -m ctl.local.service ACTION DIR``.
+"""The program that systemd and the supervisor run: ``python -m knarr.ctl.local.service ACTION DIR``.
 
 systemd passes the pid of the unit's main process, the supervisor, in MAINPID. A user's unit has no such process.
 The action ``runtime`` starts the node runtime alone, and ``docker`` serves Docker's socket for systemd.
@@ -9,21 +9,21 @@ import os
 import sys
 from pathlib import Path
 
-from ctl.admin.certificate_renewal import renew_certificates
-from ctl.admin.down import bring_down
-from ctl.admin.up import bring_up
-from ctl.lib.errors import report
-from ctl.local.host import docker_socket, http_api, supervisor_client
-from ctl.local.host.processes import identify
-from ctl.local.host.rootless.namespaces import inside
-from ctl.local.host.runtime import ACTION, ensure_runtime
-from ctl.local.host.systemd import IS_USER_UNIT, read_environment
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.losses import loss_warnings
-from ctl.local.state.resolution import resolve_settings
-from ctl.local.upstream import choice
+from knarr.ctl.admin.certificate_renewal import renew_certificates
+from knarr.ctl.admin.down import bring_down
+from knarr.ctl.admin.up import bring_up
+from knarr.ctl.lib.errors import report
+from knarr.ctl.local.host import docker_socket, http_api, supervisor_client
+from knarr.ctl.local.host.processes import identify
+from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.host.runtime import ACTION, ensure_runtime
+from knarr.ctl.local.host.systemd import IS_USER_UNIT, read_environment
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.losses import loss_warnings
+from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.upstream import choice
 
 
 def start(layout: Layout) -> None:
@@ -50,7 +50,7 @@ def stop(layout: Layout) -> None:
 
 
 def shutdown(layout: Layout) -> None:
-    """Stop the cluster, as at logout and when the host shuts down: see ``ctl.local.host.stop_unit``."""
+    """Stop the cluster, as at logout and when the host shuts down: see ``knarr.ctl.local.host.stop_unit``."""
     if layout.settings.exists():
         with exclusive(layout):
             bring_down(layout, print)

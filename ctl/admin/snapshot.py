@@ -8,11 +8,11 @@ from contextlib import aclosing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.printing.table import render
-from ctl.local.backup.scratch import NEW, scratch_for
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.local.backup.scratch import NEW, scratch_for
 from knarr.storage.files import sync_directory
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def partial_file(file: Path) -> Iterator[Path]:
 
 async def save_to(endpoints: Sequence[str], tls: "TLS | None", file: Path) -> int:
     """Write a snapshot of the running store, and return its size. Raises CtlError, OSError."""
-    from raftstore.client import Client, errors
+    from knarr.raftstore.client import Client, errors
 
     try:
         async with Client(endpoints, tls=tls) as client:
@@ -62,8 +62,8 @@ async def save_to(endpoints: Sequence[str], tls: "TLS | None", file: Path) -> in
 @cli.command()
 def status(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
     """Check FILE and show what is in it."""
-    from raftstore.errors import StorageError
-    from raftstore.snapshot import status as read_status
+    from knarr.raftstore.errors import StorageError
+    from knarr.raftstore.snapshot import status as read_status
 
     try:
         with tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
@@ -109,9 +109,9 @@ def restore(
     ),
 ) -> None:
     """Create a new store from FILE. Give every member of a new cluster the same FILE and flags."""
-    from raftstore.config import Config, split_urls
-    from raftstore.errors import StorageError
-    from raftstore.snapshot import restore as restore_snapshot
+    from knarr.raftstore.config import Config, split_urls
+    from knarr.raftstore.errors import StorageError
+    from knarr.raftstore.snapshot import restore as restore_snapshot
 
     peer_urls = split_urls(initial_advertise_peer_urls)
     config = Config(

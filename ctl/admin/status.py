@@ -8,26 +8,27 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
-from control.api.cluster.nodes import HOLLOW, host_address
-from control.api.formats.times import human_duration
-from ctl.client.context import Context
-from ctl.lib.errors import Failure
-from ctl.lib.parsing import cli
-from ctl.lib.printing.table import render
-from ctl.local.host import certificates, processes, supervisor_client
-from ctl.local.host.clients import api_servers, client_of
-from ctl.local.host.firewall import firewall_warnings
-from ctl.local.host.health import disk_trouble, is_healthy
-from ctl.local.host.port_conflicts import forwarding_conflict, service_conflicts
-from ctl.local.host.port_forwarder import start as outside
-from ctl.local.host.rootless.namespaces import inside, read_record
-from ctl.local.membership import overview
-from ctl.local.state.addresses import is_local
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, Probe, components
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings
+from knarr.control.api.cluster.nodes import HOLLOW, host_address
+from knarr.control.api.formats.times import human_duration
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.local.host import certificates, processes, supervisor_client
+from knarr.ctl.local.host.clients import api_servers, client_of
+from knarr.ctl.local.host.firewall import firewall_warnings
+from knarr.ctl.local.host.health import disk_trouble, is_healthy
+from knarr.ctl.local.host.port_conflicts import forwarding_conflict, service_conflicts
+from knarr.ctl.local.host.port_forwarder import start as outside
+from knarr.ctl.local.host.rootless.namespaces import inside, read_record
+from knarr.ctl.local.membership import overview
+from knarr.ctl.local.state.addresses import is_local
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, Probe, components
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.installation.aliases import full_name
 from knarr.linux import procfs
 
 HEADER = ("COMPONENT", "STATUS", "PID", "UPTIME", "MEMORY", "ADDRESS", "RESTARTS", "REASON")
@@ -101,8 +102,8 @@ async def machines(layout: Layout) -> list[overview.Machine]:
 
 async def _nodes(cluster: LocalCluster, working: Sequence[str]) -> Sequence[Any] | None:
     """The nodes, from the first API server that lists them; None if none does. ``working``: those with a leader."""
-    from control.client import Client, errors
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.client import Client, errors
+    from knarr.protos.k8s import core_v1_pb2 as core
 
     clients = [partial(Client, server, cluster.layout.admin_tls()) for server in working]
     for connect in clients or [partial(client_of, cluster)]:
@@ -114,8 +115,8 @@ async def _nodes(cluster: LocalCluster, working: Sequence[str]) -> Sequence[Any]
 
 async def _names(cluster: LocalCluster) -> dict[str, str]:
     """The names of the store's members by their hosts, if this host has one of them."""
-    from ctl.local.membership.members import connect
-    from raftstore.errors import EtcdError
+    from knarr.ctl.local.membership.members import connect
+    from knarr.raftstore.errors import EtcdError
 
     if not cluster.settings.members:
         return {}
@@ -130,7 +131,7 @@ async def _names(cluster: LocalCluster) -> dict[str, str]:
 
 async def _member(layout: Layout, server: str) -> overview.Member | None:
     """The store member next to an API server; None if the server does not respond."""
-    from raftstore.client import Client, errors
+    from knarr.raftstore.client import Client, errors
 
     try:
         async with Client([f"https://{server}"], layout.admin_tls(), TIMEOUT_S) as store:
@@ -172,7 +173,7 @@ async def _row(layout: Layout, component: Component, history: Mapping[str, Any])
 
 def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
     """The row of an external runtime."""
-    from ctl.local.host.external_runtime import health
+    from knarr.ctl.local.host.external_runtime import health
 
     is_healthy, detail = health(settings.runtime)
     return ("runtime", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.runtime, "-", detail)
@@ -180,17 +181,21 @@ def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
 
 async def _etcd_row(cluster: LocalCluster) -> tuple[str, ...]:
     """The row of an external etcd cluster."""
-    from ctl.local.external_etcd.connection import health
+    from knarr.ctl.local.external_etcd.connection import health
 
     is_healthy, detail = await health(cluster)
     return ("store", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", cluster.settings.store, "-", detail)
 
 
+def _is_forwarder(pid: int, keeper_pid: int) -> bool:
+    words = [full_name(word) for word in processes.command_line(pid)[2:5]]
+    return words == ["-m", "knarr.ctl.outside", str(keeper_pid)]
+
+
 def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:
     """The rows of the port forwarder of a rootless cluster, and of pasta or slirp4netns."""
     keeper_pid = read_record(layout).pid
-    args = ["-m", "ctl.outside", str(keeper_pid)]
-    pid = next((pid for pid in procfs.pids() if list(processes.command_line(pid)[2:5]) == args), 0)
+    pid = next((pid for pid in procfs.pids() if _is_forwarder(pid, keeper_pid)), 0)
     helpers = [("forwarder", pid, outside.history(keeper_pid, layout.logs))]
     if uplink := outside.uplink(layout.logs):
         helpers.append((uplink["name"], uplink["pid"], uplink))

@@ -7,14 +7,14 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
-from ctl.admin.snapshot import snapshot
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.printing.table import render
+from knarr.ctl.admin.snapshot import snapshot
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.table import render
 
 if TYPE_CHECKING:
-    from raftstore.client import Client
+    from knarr.raftstore.client import Client
 
 Work = Callable[[Any], Awaitable[None]]
 
@@ -24,7 +24,7 @@ TIMEOUT_S = 5.0
 
 def _run(context: Context, work: Work) -> None:
     async def with_client() -> None:
-        from raftstore.client import Client, errors
+        from knarr.raftstore.client import Client, errors
 
         endpoints, tls = context.store()
         client = Client(endpoints, tls=tls, timeout_s=TIMEOUT_S)
@@ -51,7 +51,7 @@ def _unreachable(endpoints: list[str], err: Exception) -> str:
 
 
 def _end_of(key: bytes, prefix: bool) -> bytes:
-    from raftstore.client import prefix_end
+    from knarr.raftstore.client import prefix_end
 
     return prefix_end(key) if prefix else b""
 

@@ -5,21 +5,21 @@ from base64 import b64encode
 from collections.abc import Sequence
 from typing import TypeVar
 
-from control.api import errors, meta
-from control.api.formats.times import human_duration
-from control.api.security import jointokens
-from control.client import Client
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.lib.printing.table import render
-from ctl.local.membership.cluster_info import objects
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.settings import Settings, read_settings
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import errors, meta
+from knarr.control.api.formats.times import human_duration
+from knarr.control.api.security import jointokens
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.local.membership.cluster_info import objects
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.protos.k8s import core_v1_pb2 as core
 
 DAY_S = 86400.0
 SIGNATURE_TIMEOUT_S = 30.0
@@ -85,7 +85,7 @@ async def _is_signed(client: Client, token: jointokens.Token) -> bool:
 
 
 def _api_servers(context: Context, settings: Settings) -> str:
-    from ctl.local.membership import members  # here: it takes longer to load than most of these commands run
+    from knarr.ctl.local.membership import members  # here: it takes longer to load than most of these commands run
 
     return ",".join(members.api_servers(members.list_known(LocalCluster(context.layout, settings))))
 
@@ -94,7 +94,7 @@ async def _send_keys(
     context: Context, client: Client, settings: Settings, token: jointokens.Token, stored: core.Secret
 ) -> str:
     """Store what a new control plane needs, encrypted, and return the key. The store listens for others from now on."""
-    from ctl.local.membership import join_bundle, members
+    from knarr.ctl.local.membership import join_bundle, members
 
     layout = context.layout
     settings = members.enable_peers(LocalCluster(layout, settings), lambda line: cli.echo(line, err=True))

@@ -12,60 +12,60 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.client.config import read_config
-from control.client.kubeconfig import extension
-from ctl.admin import address_change
-from ctl.admin.certificate_renewal import renew_logins
-from ctl.admin.doctor import note_logout, warn
-from ctl.admin.down import bring_down, finish_interrupted_stop
-from ctl.client import cluster_kubeconfig
-from ctl.client.config import merge_config, render_config
-from ctl.client.context import Context, is_listening
-from ctl.client.images.replication import sync_images
-from ctl.lib.console.spinner import spinner
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.local.external_etcd import flags as etcd
-from ctl.local.external_etcd import ownership
-from ctl.local.external_etcd.connection import reports_watch_progress
-from ctl.local.external_etcd.control_planes import register
-from ctl.local.host import external_runtime, http_api, supervisor_client, systemd
-from ctl.local.host.certificates import overdue_files
-from ctl.local.host.clients import client_of
-from ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, converge, missing, prepare
-from ctl.local.host.firewall import firewall_warnings
-from ctl.local.host.node_marks import mark_nodes
-from ctl.local.host.node_readiness import wait_for_node
-from ctl.local.host.ports import check_available, check_network
-from ctl.local.host.processes import find
-from ctl.local.host.proxy_settings import changed_proxy_warning
-from ctl.local.host.restart import find_outdated, restart_components
-from ctl.local.host.rootless.namespaces import as_root, print_limitations
-from ctl.local.membership import kubeadm, members, registry_hosting
-from ctl.local.membership.pod_ranges import check_ranges
-from ctl.local.membership.upgrade_lock import upgrade_lock
-from ctl.local.membership.worker_certificates import renew_worker
-from ctl.local.state import upgrade_notes, wireguard
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, apiserver, components, runtime, store
-from ctl.local.state.encryption import write_encryption
-from ctl.local.state.errors import LocalClusterError, NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.losses import loss_warnings
-from ctl.local.state.nodes import nodes
-from ctl.local.state.pki import ensure_key, ensure_pki, protect
-from ctl.local.state.resolution import resolve_settings
-from ctl.local.state.settings import flags, write_settings
-from ctl.local.upstream import choice
-from ctl.local.upstream.feature_gates import gate_warnings
 from knarr.concurrency.tasks import expected_errors
+from knarr.control.client.config import read_config
+from knarr.control.client.kubeconfig import extension
+from knarr.ctl.admin import address_change
+from knarr.ctl.admin.certificate_renewal import renew_logins
+from knarr.ctl.admin.doctor import note_logout, warn
+from knarr.ctl.admin.down import bring_down, finish_interrupted_stop
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.client.config import merge_config, render_config
+from knarr.ctl.client.context import Context, is_listening
+from knarr.ctl.client.images.replication import sync_images
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.external_etcd import flags as etcd
+from knarr.ctl.local.external_etcd import ownership
+from knarr.ctl.local.external_etcd.connection import reports_watch_progress
+from knarr.ctl.local.external_etcd.control_planes import register
+from knarr.ctl.local.host import external_runtime, http_api, supervisor_client, systemd
+from knarr.ctl.local.host.certificates import overdue_files
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, converge, missing, prepare
+from knarr.ctl.local.host.firewall import firewall_warnings
+from knarr.ctl.local.host.node_marks import mark_nodes
+from knarr.ctl.local.host.node_readiness import wait_for_node
+from knarr.ctl.local.host.ports import check_available, check_network
+from knarr.ctl.local.host.processes import find
+from knarr.ctl.local.host.proxy_settings import changed_proxy_warning
+from knarr.ctl.local.host.restart import find_outdated, restart_components
+from knarr.ctl.local.host.rootless.namespaces import as_root, print_limitations
+from knarr.ctl.local.membership import kubeadm, members, registry_hosting
+from knarr.ctl.local.membership.pod_ranges import check_ranges
+from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
+from knarr.ctl.local.membership.worker_certificates import renew_worker
+from knarr.ctl.local.state import upgrade_notes, wireguard
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, apiserver, components, runtime, store
+from knarr.ctl.local.state.encryption import write_encryption
+from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.losses import loss_warnings
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.pki import ensure_key, ensure_pki, protect
+from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.state.settings import flags, write_settings
+from knarr.ctl.local.upstream import choice
+from knarr.ctl.local.upstream.feature_gates import gate_warnings
 from knarr.linux.privileges import NO_CONTAINERS
+from knarr.raftstore.errors import EtcdError
 from knarr.storage.files import replace_file
-from raftstore.errors import EtcdError
 
 if TYPE_CHECKING:
-    from control.client import Client
+    from knarr.control.client import Client
 
 
 def _choose_control_plane(command: Callable[..., None]) -> Callable[..., None]:
@@ -375,13 +375,13 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
             if settings.is_founding_host:
                 await _publish_registry(client, cluster, report)
         if settings.kubernetes_dir:
-            from ctl.local.upstream import bootstrap
+            from knarr.ctl.local.upstream import bootstrap
 
             await bootstrap.finish(cluster, report)
 
     async def start_remaining(started: Sequence[str]) -> None:
         if settings.kubernetes_dir:
-            from ctl.local.upstream import bootstrap
+            from knarr.ctl.local.upstream import bootstrap
 
             await bootstrap.install(cluster, report)
         is_new = settings.has_members and await members.reconcile_own_member(cluster, report)
@@ -415,7 +415,7 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
 
 
 async def _publish_registry(client: "Client", cluster: LocalCluster, report: Reporter) -> None:
-    from control.client import errors
+    from knarr.control.client import errors
 
     try:
         await registry_hosting.publish(client, cluster.settings)

@@ -5,32 +5,32 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from control.api.cluster.nodes import release_of
-from ctl.admin.status import machines
-from ctl.admin.up import bring_up, configure_boot
-from ctl.client.context import Context
-from ctl.lib.console.spinner import spinner
-from ctl.lib.parsing import cli
-from ctl.local.host import processes, supervisor_client
-from ctl.local.host.converge import prepare
-from ctl.local.host.firewall import firewall_warnings
-from ctl.local.host.restart import find_superseded, restart_components
-from ctl.local.host.rootless.namespaces import as_root
-from ctl.local.membership.overview import Machine
-from ctl.local.membership.upgrade_lock import upgrade_lock
-from ctl.local.membership.upgrade_order import upgrade_blockers
-from ctl.local.state import upgrade_notes
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, components
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.nodes import nodes
-from ctl.local.state.resolution import resolve_settings
-from ctl.local.state.settings import Settings, read_settings
 from knarr.concurrency.tasks import expected_errors
-from knarr.installation import shadowing
+from knarr.control.api.cluster.nodes import release_of
+from knarr.ctl.admin.status import machines
+from knarr.ctl.admin.up import bring_up, configure_boot
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.host.converge import prepare
+from knarr.ctl.local.host.firewall import firewall_warnings
+from knarr.ctl.local.host.restart import find_superseded, restart_components
+from knarr.ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.local.membership.overview import Machine
+from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
+from knarr.ctl.local.membership.upgrade_order import upgrade_blockers
+from knarr.ctl.local.state import upgrade_notes
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, components
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.state.settings import Settings, read_settings
 from knarr.installation.release import release
+from knarr.installation.stale_code import stale_code_error
 
 TRIES = 5
 """How many times an unresponsive control plane is queried."""
@@ -55,7 +55,7 @@ def upgrade(
     may affect you are listed.
     """
     started, layout = time.monotonic(), context.layout
-    if stale := shadowing.stale_code_error():
+    if stale := stale_code_error():
         raise LocalClusterError(stale)
     read_settings(layout)  # reports that there is no cluster
     with firewall_warnings(layout), exclusive(layout):

@@ -15,16 +15,16 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import chain, count
 from pathlib import Path
 
-from control.client.config import read_config
-from control.client.kubeconfig import EXTENSION, SECTIONS, entries, extension, mark_of, merge
-from ctl.client.config_source import kubeconfig_env_files
-from ctl.client.context import KUBECONFIG_VARIABLE
-from ctl.client.kubeconfig import Config, change, put
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.sudo import caller
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
+from knarr.control.client.config import read_config
+from knarr.control.client.kubeconfig import EXTENSION, SECTIONS, entries, extension, mark_of, merge
+from knarr.ctl.client.config_source import kubeconfig_env_files
+from knarr.ctl.client.context import KUBECONFIG_VARIABLE
+from knarr.ctl.client.kubeconfig import Config, change, put
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.sudo import caller
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
 from knarr.rpc.tls import TLS
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from control.api import errors
-from control.commands.listing import page_size
-from ctl.client.context import Context
-from ctl.client.objects.discovery import KindDiscovery
-from ctl.lib.errors import CtlError, Failure, explain
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import (
+from knarr.control.api import errors
+from knarr.control.commands.listing import page_size
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.discovery import KindDiscovery
+from knarr.ctl.lib.errors import CtlError, Failure, explain
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import (
     all_namespaces,
     dry_run,
     filenames,
@@ -24,7 +24,7 @@ from ctl.lib.parsing.flags import (
 from knarr.rpc.blocking_client import run_blocking
 
 if TYPE_CHECKING:
-    from control.client import Client
+    from knarr.control.client import Client
 
 __all__ = [
     "all_namespaces",
@@ -112,6 +112,6 @@ def resolve_files(files: Sequence[str], kustomization: str) -> Sequence[str]:
         return files
     if files:
         raise CtlError("only one of -f or -k can be specified")
-    from ctl.client.objects.manifests import Kustomization
+    from knarr.ctl.client.objects.manifests import Kustomization
 
     return (Kustomization(kustomization),)

@@ -1,8 +1,8 @@
 """``ctl completion``: prints a shell's completion script."""
 
-from ctl.client.context import Context
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.completion_scripts import SCRIPTS
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.completion_scripts import SCRIPTS
 
 
 @cli.command()

@@ -5,14 +5,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ctl.lib.errors import CtlError
-from ctl.lib.sudo import with_sudo
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.sudo import with_sudo
 from knarr.storage.user_files import is_pipe
 
 if TYPE_CHECKING:
-    from control.client.config import Target
-    from ctl.client.config_source import Source
-    from ctl.client.global_flags import GlobalFlags
+    from knarr.control.client.config import Target
+    from knarr.ctl.client.config_source import Source
+    from knarr.ctl.client.global_flags import GlobalFlags
 
 
 class NoCluster(CtlError):
@@ -51,8 +51,8 @@ def merge_config(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
 
 def target_of(context: "GlobalFlags") -> "Target":
     """See ``Context.target``."""
-    from control.client.config import Target
-    from ctl.client.config_source import UnusableContext
+    from knarr.control.client.config import Target
+    from knarr.ctl.client.config_source import UnusableContext
 
     path = context.config or context.layout.config
     try:
@@ -87,8 +87,8 @@ def configured_target(context: "GlobalFlags") -> "Target":
 
 
 def _resolve_target(context: "GlobalFlags") -> "Target":
-    from control.client.config import HttpApiRequired, target_in
-    from ctl.client.config_source import local_addresses, source_of, warn_about_source
+    from knarr.control.client.config import HttpApiRequired, target_in
+    from knarr.ctl.client.config_source import local_addresses, source_of, warn_about_source
 
     source = source_of(context)
     warn_about_source(context)
@@ -109,8 +109,8 @@ def _resolve_target(context: "GlobalFlags") -> "Target":
 
 def _save_tokens(source: "Source", tokens: Mapping[str, str]) -> None:
     """Store renewed OpenID Connect tokens in the file that defines the context's user, as kubectl does."""
-    from control.client.kubeconfig import entries
-    from ctl.client.kubeconfig import change_merged
+    from knarr.control.client.kubeconfig import entries
+    from knarr.ctl.client.kubeconfig import change_merged
 
     name = str(entries(source.config, "contexts")[source.name]["user"])
 

@@ -13,16 +13,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.client.config import read_config, target_in
-from control.client.kubeconfig import entries, mark_of, merge, pem_file
-from ctl.client.global_flags import DEFAULT_CONTEXT, KUBECONFIG_VARIABLE
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.control.client.config import read_config, target_in
+from knarr.control.client.kubeconfig import entries, mark_of, merge, pem_file
+from knarr.ctl.client.global_flags import DEFAULT_CONTEXT, KUBECONFIG_VARIABLE
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 from knarr.formats import text
 from knarr.storage.user_files import is_pipe, read_file
 
 if TYPE_CHECKING:
-    from ctl.client.global_flags import GlobalFlags
+    from knarr.ctl.client.global_flags import GlobalFlags
 
 
 @dataclass(frozen=True)

@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import os
 
-from ctl.client.global_flags import KUBECONFIG_VARIABLE as KUBECONFIG_VARIABLE
-from ctl.client.global_flags import GlobalFlags
-from ctl.lib.defaults import RUN_DIR, STATE_DIR
+from knarr.ctl.client.global_flags import KUBECONFIG_VARIABLE as KUBECONFIG_VARIABLE
+from knarr.ctl.client.global_flags import GlobalFlags
+from knarr.ctl.lib.defaults import RUN_DIR, STATE_DIR
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import Any
 
-    from control.client import Client
-    from control.client.config import Target
-    from control.client.http.login import Login
+    from knarr.control.client import Client
+    from knarr.control.client.config import Target
+    from knarr.control.client.http.login import Login
     from knarr.rpc.serving import TLS
 
 RUNTIME_SOCKET = f"{RUN_DIR}/cri.sock"
 DEFAULT_STATE_DIR = STATE_DIR
-"""Both are those of the default cluster in ``ctl.local.state.layout``."""
+"""Both are those of the default cluster in ``knarr.ctl.local.state.layout``."""
 RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
 """crictl's variable. The flag takes precedence."""
 RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
@@ -39,7 +39,7 @@ class Context(GlobalFlags):
 
         Raises NoCluster if there is neither a config nor ``--server``, or the config lacks the context.
         """
-        from ctl.client.config import target_of
+        from knarr.ctl.client.config import target_of
 
         return target_of(self)
 
@@ -49,13 +49,13 @@ class Context(GlobalFlags):
         ``blocking``: the caller uses ``knarr.rpc.blocking_client.run_blocking`` instead of an event loop. ``server``:
         use only this API server. ``timeout_s``: the request timeout, unless the user has set one.
         """
-        from control.client import Client
-        from ctl.client.field_managers import manager_of
+        from knarr.control.client import Client
+        from knarr.ctl.client.field_managers import manager_of
 
         target = self.target()
         options: dict[str, Any] = {} if timeout_s is None else {"timeout_s": timeout_s}
         if self.request_timeout is not None:
-            from ctl.lib.parsing.durations import parse_duration
+            from knarr.ctl.lib.parsing.durations import parse_duration
 
             options["timeout_s"] = parse_duration(self.request_timeout) or None
         client = Client(
@@ -80,8 +80,8 @@ class Context(GlobalFlags):
 
     def http_login(self) -> Login | None:
         """The HTTP API login of a cluster that also has gRPC; None if its address is unknown."""
-        from control.client.http.login import Login
-        from ctl.client.config_source import local_addresses
+        from knarr.control.client.http.login import Login
+        from knarr.ctl.client.config_source import local_addresses
 
         target = self.target()
         url = target.http
@@ -161,13 +161,13 @@ class Context(GlobalFlags):
             return f"unix://{path}"
         is_elsewhere, is_used = self.note_other_state_dir(), self.layout.settings.exists()
         if is_listing and (is_elsewhere or not is_used):
-            from ctl.lib.errors import Failure
-            from ctl.lib.parsing import cli
+            from knarr.ctl.lib.errors import Failure
+            from knarr.ctl.lib.parsing import cli
 
             state = "is stopped" if is_used else "has never run, so it has no images, containers or volumes"
             cli.echo(f"The node runtime of {self.layout.state_dir} {state}.", err=True)
             raise Failure(int(is_used))
-        from ctl.local.host.runtime import ensure_runtime
+        from knarr.ctl.local.host.runtime import ensure_runtime
 
         return ensure_runtime(self.layout)
 
@@ -183,8 +183,8 @@ class Context(GlobalFlags):
 
     def note_other_state_dir(self) -> bool:
         """Print a note and return True if the current context belongs to a cluster in another state directory."""
-        from ctl.client.config_source import other_state_dir
-        from ctl.lib.parsing import cli
+        from knarr.ctl.client.config_source import other_state_dir
+        from knarr.ctl.lib.parsing import cli
 
         if note := other_state_dir(self):
             cli.echo(note, err=True)
@@ -204,8 +204,8 @@ class Context(GlobalFlags):
         if urls and not any(url.startswith("https://") for url in urls):
             return urls, None
         if not urls or self.layout.settings.exists():
-            from ctl.local.host.clients import store_access
-            from ctl.local.state.cluster import LocalCluster
+            from knarr.ctl.local.host.clients import store_access
+            from knarr.ctl.local.state.cluster import LocalCluster
 
             local_urls, tls = store_access(LocalCluster.load(self.layout))
             if not urls or {url.replace("//localhost:", "//127.0.0.1:") for url in urls} & {*local_urls}:
@@ -220,7 +220,7 @@ class _Warnings:
         self._warned: set[str] = set()
 
     def warn_once(self, text: str) -> None:
-        from ctl.lib.parsing import cli
+        from knarr.ctl.lib.parsing import cli
 
         if text not in self._warned:
             self._warned.add(text)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 
-from ctl.client.global_flags import DEFAULT_CONTEXT
+from knarr.ctl.client.global_flags import DEFAULT_CONTEXT
 from knarr.storage.user_files import read_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 _UNUSUAL = (OSError, ValueError, LookupError, TypeError, AttributeError, StopIteration, RecursionError)
 """The errors from a file that ``ctl up`` did not write."""
@@ -35,7 +35,7 @@ def access_of(context: Context) -> Access | None:
     path, state_dir = flags.get("config"), flags.get("state_dir")
     if state_dir == "":
         return None
-    from ctl.client.context import DEFAULT_STATE_DIR
+    from knarr.ctl.client.context import DEFAULT_STATE_DIR
 
     if context.heeds_kubeconfig_variable() and not _has_default_kubeconfig(
         f"{state_dir or DEFAULT_STATE_DIR}/kubeconfig"
@@ -63,7 +63,7 @@ def _has_default_kubeconfig(path: str) -> bool:
 
 def has_more_servers(context: Context) -> bool:
     """Whether ``context.servers()`` may return any. Imports no further modules."""
-    from ctl.client.context import DEFAULT_STATE_DIR
+    from knarr.ctl.client.context import DEFAULT_STATE_DIR
 
     try:
         with open(f"{vars(context).get('state_dir') or DEFAULT_STATE_DIR}/apiservers") as file:  # noqa: PTH123

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from typing import Any, TypeVar
 
-    from ctl.local.state.layout import Layout
+    from knarr.ctl.local.state.layout import Layout
 
     T = TypeVar("T")
 
@@ -91,6 +91,6 @@ class GlobalFlags:
     @property
     def layout(self) -> Layout:
         """Paths of the state directory."""
-        from ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
+        from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 
         return Layout(self.state_dir or DEFAULT_STATE_DIR)

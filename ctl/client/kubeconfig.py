@@ -14,8 +14,8 @@ from typing import Any
 
 import yaml
 
-from control.client.kubeconfig import SECTIONS, entries, merge
-from ctl.lib.errors import CtlError
+from knarr.control.client.kubeconfig import SECTIONS, entries, merge
+from knarr.ctl.lib.errors import CtlError
 from knarr.formats.text import decode_text
 from knarr.storage.files import make_directory, replacing
 from knarr.storage.user_files import is_pipe, read_file

@@ -1,4 +1,4 @@
-"""Hands a command line to the warm process of the local cluster (``ctl.warm``), which has the modules loaded.
+"""Hands a command line to the warm process of the local cluster (``knarr.ctl.warm``), which has the modules loaded.
 
 The client sends its open descriptors with one byte, then a :data:`Request`, then the descriptors' numbers. The process
 that runs the command responds with ``ACCEPTED``, and later with the exit code. If it closes the connection instead, the
@@ -11,8 +11,8 @@ import marshal
 import os
 import sys
 
-from ctl.lib import defaults
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib import defaults
+from knarr.ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def _start(directory: str) -> None:
 
     variables = {os.fsdecode(name): os.fsdecode(value) for name, value in start_variables(os.environb).items()}
     null = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
-    argv = [sys.executable, "-P", "-m", "ctl.warm", os.path.abspath(directory)]  # noqa: PTH100
+    argv = [sys.executable, "-P", "-m", "knarr.ctl.warm", os.path.abspath(directory)]  # noqa: PTH100
     try:
         spawn_session([*argv, str(_session_leader())], variables, null)
     except OSError:  # too many processes: commands work without it

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from ctl.completion.cursor import Cursor, load
-from ctl.lib.parsing import cli
+from knarr.ctl.completion.cursor import Cursor, load
+from knarr.ctl.lib.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from ctl.completion.cursor import Candidate
+    from knarr.ctl.completion.cursor import Candidate
 
     Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 
 
 def find_candidates(cursor: Cursor, sections: Sections) -> Iterator[Candidate]:
     """Yield the candidates at ``cursor``, each with its description."""
-    from ctl.completion import values
+    from knarr.ctl.completion import values
 
     summaries = {name: text for section in sections.values() for name, (_, text) in section.items()}
     if cursor.option is None and cursor.word.startswith("-") and not cursor.only_arguments:

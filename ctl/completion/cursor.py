@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.cli import Command, Group, Parameter
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.cli import Command, Group, Parameter
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,12 +6,12 @@ Such a script sets ``_CTL_COMPLETE``, and gets type, word and description of eac
 import os
 from typing import TYPE_CHECKING
 
-from ctl.completion.candidates import find_candidates
-from ctl.completion.cursor import Candidate, locate_cursor, split
-from ctl.lib.parsing.cli import Group
+from knarr.ctl.completion.candidates import find_candidates
+from knarr.ctl.completion.cursor import Candidate, locate_cursor, split
+from knarr.ctl.lib.parsing.cli import Group
 
 if TYPE_CHECKING:
-    from ctl.completion.candidates import Sections
+    from knarr.ctl.completion.candidates import Sections
 
 VARIABLE = "_CTL_COMPLETE"
 

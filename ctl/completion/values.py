@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import os
 
-from ctl.lib.parsing.cli import PATH, Choice
+from knarr.ctl.lib.parsing.cli import PATH, Choice
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from ctl.client.context import Context
-    from ctl.completion.cursor import Candidate, Cursor
+    from knarr.ctl.client.context import Context
+    from knarr.ctl.completion.cursor import Candidate, Cursor
 
     Source = Callable[[Cursor], Iterable[Candidate]]
 
@@ -73,7 +73,7 @@ def context_of(cursor: Cursor) -> Context:
     """The context with the global options that were typed so far."""
     from pathlib import Path
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
     options = {name: texts[-1] for name, texts in cursor.given.items()}
     state_dir, config = options.get("state_dir") or os.environ.get("KNARR_STATE_DIR"), options.get("config")
@@ -89,9 +89,9 @@ def context_of(cursor: Cursor) -> Context:
 
 def _objects(cursor: Cursor, word: str, everywhere: bool = False) -> list[object]:
     """All objects of a kind in the selected namespace."""
-    from control.client import Client
-    from ctl.client.objects.discovery import KindDiscovery
-    from ctl.client.objects.resources import resolve_kind
+    from knarr.control.client import Client
+    from knarr.ctl.client.objects.discovery import KindDiscovery
+    from knarr.ctl.client.objects.resources import resolve_kind
     from knarr.rpc.blocking_client import run_blocking
 
     context = context_of(cursor)
@@ -119,7 +119,7 @@ def object_names(kind: str) -> Source:
 
 
 def _kinds(cursor: Cursor, allowed: str = "") -> Iterator[Candidate]:
-    from control.api.kinds import KINDS
+    from knarr.control.api.kinds import KINDS
 
     before, comma, word = cursor.word.rpartition(",")
     plurals = allowed.split()
@@ -167,7 +167,7 @@ def pods(cursor: Cursor) -> Iterator[Candidate]:
 
 def containers(cursor: Cursor) -> Iterator[Candidate]:
     """The containers of the typed pod; those of all pods if there is none."""
-    from ctl.client.objects.pods import container_names
+    from knarr.ctl.client.objects.pods import container_names
 
     word = (cursor.arguments or [""])[-1 if cursor.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
     pods = _objects(cursor, "pods")
@@ -194,8 +194,8 @@ def section(name: str) -> Source:
     """Complete the names in one section of the config: contexts, clusters or users."""
 
     def source(cursor: Cursor) -> Iterator[Candidate]:
-        from control.client.kubeconfig import entries
-        from ctl.client.config_source import UnusableContext, source_of
+        from knarr.control.client.kubeconfig import entries
+        from knarr.ctl.client.config_source import UnusableContext, source_of
 
         try:
             config = source_of(context_of(cursor)).config
@@ -215,8 +215,8 @@ def _capture_output(cursor: Cursor, *words: str) -> list[str]:
     from contextlib import redirect_stdout
     from pathlib import Path
 
-    from ctl.client.context import Context
-    from ctl.lib.parsing.parser import read
+    from knarr.ctl.client.context import Context
+    from knarr.ctl.lib.parsing.parser import read
 
     context = context_of(cursor)
     endpoint = context.runtime_endpoint
@@ -259,7 +259,7 @@ def node_objects(kind: str) -> Source:
 
 def _commands(cursor: Cursor) -> Iterator[Candidate]:
     """Complete names of commands, for ``ctl help``."""
-    from ctl.lib.parsing.cli import Group
+    from knarr.ctl.lib.parsing.cli import Group
 
     command: object = cursor.root
     for word in cursor.arguments:

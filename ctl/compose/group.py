@@ -9,15 +9,15 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ctl.client.docker.engine import Client, connect
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.project import Project
-from ctl.projects.engine.containers import Container, containers_of
+from knarr.ctl.client.docker.engine import Client, connect
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.engine.containers import Container, containers_of
 
 if TYPE_CHECKING:
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 FLAGS = (
     cli.option("-f", "--file", "files", multiple=True, metavar="FILE", help="Compose file (- for stdin); repeatable."),
@@ -43,15 +43,18 @@ compose = cli.Group(
     The flags below must precede the command. See docs/guides/compose.md for details.
     """,
     {
-        "up": "ctl.compose.up_command:up",
+        "up": "knarr.ctl.compose.up_command:up",
         **{
-            name: f"ctl.compose.start_commands:{name}"
+            name: f"knarr.ctl.compose.start_commands:{name}"
             for name in ("create", "scale", "start", "restart", "run", "build", "pull")
         },
-        **{name: f"ctl.compose.stop_commands:{name}" for name in ("down", "stop", "kill", "rm")},
-        **{name: f"ctl.compose.inspect_commands:{name}" for name in ("ps", "ls", "logs", "port", "config", "convert")},
-        "watch": "ctl.compose.watch:watch",
-        "exec": "ctl.compose.start_commands:exec_",
+        **{name: f"knarr.ctl.compose.stop_commands:{name}" for name in ("down", "stop", "kill", "rm")},
+        **{
+            name: f"knarr.ctl.compose.inspect_commands:{name}"
+            for name in ("ps", "ls", "logs", "port", "config", "convert")
+        },
+        "watch": "knarr.ctl.compose.watch:watch",
+        "exec": "knarr.ctl.compose.start_commands:exec_",
     },
     parameters=FLAGS,
     begin=_begin,
@@ -72,7 +75,7 @@ class Session:
 
     def project(self, names: Sequence[str] = (), sources: set[Path] | None = None) -> Project:
         """The project of the files, with all active services and those of ``names``: see ``loader.load``."""
-        from ctl.projects.compose.loader import Options, load
+        from knarr.ctl.projects.compose.loader import Options, load
 
         return load(Options(**self.context.of_compose), Path.cwd(), os.environ, self._warn, names, sources)
 

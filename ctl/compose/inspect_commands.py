@@ -5,18 +5,18 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from ctl.client.docker.container_rows import format_address, row_of
-from ctl.compose.group import INDEX, SERVICES, Session, compose_command, of_services
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
-from ctl.lib.printing import docker_format
-from ctl.projects.compose.labels import FILES, PROJECT
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.project import RESOURCES
-from ctl.projects.compose.schema import Data
-from ctl.projects.engine.containers import Container, containers_of
-from ctl.projects.engine.logs import Logs
+from knarr.ctl.client.docker.container_rows import format_address, row_of
+from knarr.ctl.compose.group import INDEX, SERVICES, Session, compose_command, of_services
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.lib.printing import docker_format
+from knarr.ctl.projects.compose.labels import FILES, PROJECT
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.project import RESOURCES
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.engine.containers import Container, containers_of
+from knarr.ctl.projects.engine.logs import Logs
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
 LISTING = cli.options(
@@ -122,7 +122,7 @@ def logs(
     **query: object,
 ) -> None:
     """Print the logs of the services' containers."""
-    from ctl.lib.parsing.durations import parse_since
+    from knarr.ctl.lib.parsing.durations import parse_since
 
     query |= {"since": parse_since(since) or None, "until": parse_since(until) or None}
     printer = Logs(session.client, not no_log_prefix, not no_color, **query)
@@ -169,7 +169,7 @@ def config(
     **lists: bool,
 ) -> None:
     """Print the project as one file, with variables interpolated and short syntax expanded."""
-    from ctl.lib.printing.yamltext import dump
+    from knarr.ctl.lib.printing.yamltext import dump
 
     project = session.project(names).choose(names)
     model: Data = {"name": project.name, **project.model}
@@ -196,7 +196,7 @@ def convert(session: Session, names: Sequence[str], output: Path | None) -> None
     \b
         ctl compose convert -o app.yaml
     """
-    from ctl.projects.compose.convert import Conversion
+    from knarr.ctl.projects.compose.convert import Conversion
 
     conversion = Conversion(session.project(names).choose(names))
     _write(conversion.text(), output)

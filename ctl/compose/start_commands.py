@@ -6,25 +6,25 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any, cast
 
-from ctl.client.docker.flags import parse_env
-from ctl.client.docker.streams import attach, console_size, execute, removed_if_interrupted
-from ctl.compose.creation import CREATION, NO_DEPS, PREPARATION, WAITING, Creation
-from ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.projects.compose import labels
-from ctl.projects.compose.build import build as build_images
-from ctl.projects.compose.merge import merge
-from ctl.projects.compose.model import Service
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.project import Project, replicas_of
-from ctl.projects.compose.schema import FILE, long_form, unknown_mount_options
-from ctl.projects.engine import engine_requests, images
-from ctl.projects.engine.containers import (
+from knarr.ctl.client.docker.flags import parse_env
+from knarr.ctl.client.docker.streams import attach, console_size, execute, removed_if_interrupted
+from knarr.ctl.compose.creation import CREATION, NO_DEPS, PREPARATION, WAITING, Creation
+from knarr.ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.compose import labels
+from knarr.ctl.projects.compose.build import build as build_images
+from knarr.ctl.projects.compose.merge import merge
+from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.project import Project, replicas_of
+from knarr.ctl.projects.compose.schema import FILE, long_form, unknown_mount_options
+from knarr.ctl.projects.engine import engine_requests, images
+from knarr.ctl.projects.engine.containers import (
     Container,
     post_start_hooks,
 )
-from ctl.projects.engine.up import Up
+from knarr.ctl.projects.engine.up import Up
 
 PROCESS_OPTIONS = cli.options(
     cli.option("-d", "--detach", is_flag=True, help="Run in the background."),

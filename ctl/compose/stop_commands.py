@@ -2,16 +2,16 @@
 
 from collections.abc import Sequence
 
-from ctl.client.docker.prompts import confirm
-from ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command, of_services
-from ctl.lib.parsing import cli
-from ctl.projects.compose.labels import PROJECT
-from ctl.projects.compose.model import (
+from knarr.ctl.client.docker.prompts import confirm
+from knarr.ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command, of_services
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.compose.labels import PROJECT
+from knarr.ctl.projects.compose.model import (
     ResourceKind,
 )
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.project import Project
-from ctl.projects.engine.containers import (
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.engine.containers import (
     Container,
     remove_container,
     remove_resource,

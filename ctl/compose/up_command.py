@@ -5,17 +5,17 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from ctl.client.docker.errors import DaemonError
-from ctl.compose.creation import CREATION, WAITING, Creation
-from ctl.compose.group import Session, compose_command
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.project import Project
-from ctl.projects.engine.containers import Container, containers_of, run_in_reverse_order, stop_container
-from ctl.projects.engine.logs import Logs
-from ctl.projects.engine.up import Up
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.compose.creation import CREATION, WAITING, Creation
+from knarr.ctl.compose.group import Session, compose_command
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.engine.containers import Container, containers_of, run_in_reverse_order, stop_container
+from knarr.ctl.projects.engine.logs import Logs
+from knarr.ctl.projects.engine.up import Up
 
 INTERRUPTED = 130
 """Shells report a command that SIGINT has stopped as 128 plus the number of that signal."""
@@ -150,8 +150,8 @@ class _Attached:
 
 def _up_and_watch(session: Session, logs: Logs, creation: Creation) -> int:
     """Run the edit loop, which always builds the images, and stop the containers after Ctrl-C."""
-    from ctl.compose.watch import watch_target
-    from ctl.projects.watch.loop import Loop
+    from knarr.ctl.compose.watch import watch_target
+    from knarr.ctl.projects.watch.loop import Loop
 
     # The loop does not know these flags, so they take effect once, before it starts.
     if any((creation.pull, creation.remove_orphans, creation.yes, *creation.forcing_flags.values())):

@@ -3,13 +3,13 @@
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from ctl.compose.group import SERVICES, Session, compose_command
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.projects.compose.project import Project
-from ctl.projects.engine.logs import Logs
-from ctl.projects.engine.target import Containers
-from ctl.projects.watch.loop import Loop
+from knarr.ctl.compose.group import SERVICES, Session, compose_command
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.engine.logs import Logs
+from knarr.ctl.projects.engine.target import Containers
+from knarr.ctl.projects.watch.loop import Loop
 
 
 @compose_command("watch")

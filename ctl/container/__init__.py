@@ -3,6 +3,6 @@
 ``engine.py`` is the client. The commands turn flags into requests, and responses into docker's output.
 """
 
-from ctl.container.group import container
+from knarr.ctl.container.group import container
 
 __all__ = ["container"]

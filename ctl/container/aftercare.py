@@ -1,5 +1,5 @@
-"""``python -m ctl.container.aftercare ENDPOINT STATE_DIR``: starts the engine, which adopts the containers that were
-created before there was an engine. The runtime runs this for such containers
+"""``python -m knarr.ctl.container.aftercare ENDPOINT STATE_DIR``: starts the engine, which adopts the containers that
+were created before there was an engine. The runtime runs this for such containers
 (``cri_runtime/pod/engine_activation.py``)."""
 
 import os
@@ -7,8 +7,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.client.docker.activation import ensure_engine
-from ctl.local.state.layout import Layout
+from knarr.ctl.client.docker.activation import ensure_engine
+from knarr.ctl.local.state.layout import Layout
 
 if __name__ == "__main__":
     with suppress(BlockingIOError):

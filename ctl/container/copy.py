@@ -13,13 +13,13 @@ import sys
 import tempfile
 from pathlib import Path
 
-from ctl.client.docker.changes import changes_option
-from ctl.client.docker.engine import CHUNK_BYTES, Client, Response, path_of
-from ctl.client.docker.errors import DaemonError
-from ctl.container.group import engine_command
-from ctl.lib.console.fd_output import write_all
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
+from knarr.ctl.client.docker.changes import changes_option
+from knarr.ctl.client.docker.engine import CHUNK_BYTES, Client, Response, path_of
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.container.group import engine_command
+from knarr.ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
 from knarr.linux.archives import BadArchive, Owner, pack, unpack_into
 from knarr.linux.paths import Held
 

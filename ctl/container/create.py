@@ -5,13 +5,13 @@ from operator import call
 from pathlib import Path
 from typing import Any
 
-from ctl.client.docker.config import config_of, limits_of
-from ctl.client.docker.engine import Client, path_of
-from ctl.client.docker.errors import DaemonError
-from ctl.client.images.docker_config import PLATFORM, with_proxies
-from ctl.container.group import engine_command, for_each_named, names_of
-from ctl.lib.errors import Failure, fail
-from ctl.lib.parsing import cli
+from knarr.ctl.client.docker.config import config_of, limits_of
+from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.images.docker_config import PLATFORM, with_proxies
+from knarr.ctl.container.group import engine_command, for_each_named, names_of
+from knarr.ctl.lib.errors import Failure, fail
+from knarr.ctl.lib.parsing import cli
 
 
 def int32(text: str) -> int:
@@ -153,7 +153,7 @@ def create_container(client: Client, values: dict[str, Any], guard: Callable[[Ca
 
 
 def _pull(client: Client, values: dict[str, Any]) -> None:
-    from ctl.client.docker.pull import pull, with_default_tag
+    from knarr.ctl.client.docker.pull import pull, with_default_tag
 
     if values["pull"] == "missing" and not values["quiet"]:
         cli.echo(f"Unable to find image '{with_default_tag(values['image'])}' locally", err=True)

@@ -4,10 +4,10 @@ import json
 import re
 from pathlib import Path
 
-from ctl.client.context import Context
-from ctl.client.images.docker_contexts import context_file, selects
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.images.docker_contexts import context_file, selects
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 from knarr.storage.files import replace_file
 
 

@@ -6,13 +6,13 @@ import json
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from ctl.client.docker.engine import connect
-from ctl.client.docker.errors import DaemonError
-from ctl.lib.errors import CtlError, Failure, explain
-from ctl.lib.parsing import cli
+from knarr.ctl.client.docker.engine import connect
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.lib.errors import CtlError, Failure, explain
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 RUN_ERROR_EXIT_CODE = 125
 """The exit code of ``run`` when something other than the container's program failed."""
@@ -23,37 +23,37 @@ container = cli.Group(
     Each container runs in its own CRI pod sandbox; 'ctl cri pods' lists these sandboxes.
     """,
     {
-        "attach": "ctl.container.run:attach",
-        "commit": "ctl.container.copy:commit",
-        "context": "ctl.container.docker_context:create_context",
-        "cp": "ctl.container.copy:cp",
-        "create": "ctl.container.create:create",
-        "diff": "ctl.container.copy:diff",
-        "events": "ctl.container.logs:events",
-        "exec": "ctl.container.run:exec_",
-        "export": "ctl.container.copy:export",
-        "inspect": "ctl.container.listing:inspect",
-        "kill": "ctl.container.lifecycle:kill",
-        "logs": "ctl.container.logs:logs",
-        "network": "ctl.container.network:network",
-        "pause": "ctl.container.lifecycle:pause",
-        "port": "ctl.container.listing:port",
-        "prune": "ctl.container.lifecycle:prune",
-        "ps": "ctl.container.listing:ps",
-        "rename": "ctl.container.lifecycle:rename",
-        "restart": "ctl.container.lifecycle:restart",
-        "rm": "ctl.container.lifecycle:rm",
-        "run": "ctl.container.run:run",
-        "socket": "ctl.local.host.docker_socket:service",
-        "start": "ctl.container.run:start",
-        "stats": "ctl.container.stats:stats",
-        "stop": "ctl.container.lifecycle:stop",
-        "system": "ctl.container.system:system",
-        "top": "ctl.container.stats:top",
-        "unpause": "ctl.container.lifecycle:unpause",
-        "update": "ctl.container.create:update",
-        "volume": "ctl.container.volume:volume",
-        "wait": "ctl.container.lifecycle:wait",
+        "attach": "knarr.ctl.container.run:attach",
+        "commit": "knarr.ctl.container.copy:commit",
+        "context": "knarr.ctl.container.docker_context:create_context",
+        "cp": "knarr.ctl.container.copy:cp",
+        "create": "knarr.ctl.container.create:create",
+        "diff": "knarr.ctl.container.copy:diff",
+        "events": "knarr.ctl.container.logs:events",
+        "exec": "knarr.ctl.container.run:exec_",
+        "export": "knarr.ctl.container.copy:export",
+        "inspect": "knarr.ctl.container.listing:inspect",
+        "kill": "knarr.ctl.container.lifecycle:kill",
+        "logs": "knarr.ctl.container.logs:logs",
+        "network": "knarr.ctl.container.network:network",
+        "pause": "knarr.ctl.container.lifecycle:pause",
+        "port": "knarr.ctl.container.listing:port",
+        "prune": "knarr.ctl.container.lifecycle:prune",
+        "ps": "knarr.ctl.container.listing:ps",
+        "rename": "knarr.ctl.container.lifecycle:rename",
+        "restart": "knarr.ctl.container.lifecycle:restart",
+        "rm": "knarr.ctl.container.lifecycle:rm",
+        "run": "knarr.ctl.container.run:run",
+        "socket": "knarr.ctl.local.host.docker_socket:service",
+        "start": "knarr.ctl.container.run:start",
+        "stats": "knarr.ctl.container.stats:stats",
+        "stop": "knarr.ctl.container.lifecycle:stop",
+        "system": "knarr.ctl.container.system:system",
+        "top": "knarr.ctl.container.stats:top",
+        "unpause": "knarr.ctl.container.lifecycle:unpause",
+        "update": "knarr.ctl.container.create:update",
+        "volume": "knarr.ctl.container.volume:volume",
+        "wait": "knarr.ctl.container.lifecycle:wait",
     },
     {"ls": "ps", "list": "ps", "remove": "rm"},
 )
@@ -117,7 +117,7 @@ def show_documents(
 ) -> None:
     """Print the document of each name, as ``inspect`` does: a JSON list, JSON lines, or a template's text. Then print
     the errors after ``prefix``, and raise Failure(1) if there are any."""
-    from ctl.lib.printing.go_template import render
+    from knarr.ctl.lib.printing.go_template import render
 
     documents, errors = [], []
     for name in names:

@@ -1,11 +1,11 @@
 """``ctl container stop``, ``restart``, ``kill``, ``pause``, ``unpause``, ``wait``, ``rename``, ``rm`` and ``prune``."""
 
-from ctl.client.docker.engine import Client, path_of
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.prompts import confirm, parse_filters, print_prune_summary
-from ctl.client.images.docker_config import with_prune_filters
-from ctl.container.group import engine_command, for_each, for_each_named, names_of
-from ctl.lib.parsing import cli
+from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.prompts import confirm, parse_filters, print_prune_summary
+from knarr.ctl.client.images.docker_config import with_prune_filters
+from knarr.ctl.container.group import engine_command, for_each, for_each_named, names_of
+from knarr.ctl.lib.parsing import cli
 
 PRUNE_FILTERS = ("label", "label!", "until")
 

@@ -2,15 +2,15 @@
 
 from typing import Any
 
-from ctl.client.docker.container_rows import format_address, row_of
-from ctl.client.docker.engine import Client, path_of
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.prompts import parse_filters
-from ctl.client.images.docker_config import preference
-from ctl.container.group import engine_command, names_of, show_documents
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
-from ctl.lib.printing import docker_format
+from knarr.ctl.client.docker.container_rows import format_address, row_of
+from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.prompts import parse_filters
+from knarr.ctl.client.images.docker_config import preference
+from knarr.ctl.container.group import engine_command, names_of, show_documents
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.lib.printing import docker_format
 
 COLUMNS = {
     "ID": "CONTAINER ID",

@@ -4,13 +4,13 @@ import json
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from ctl.client.docker.engine import Client, path_of
-from ctl.client.docker.prompts import parse_filters, parse_time
-from ctl.container.group import engine_command
-from ctl.lib.console.fd_output import write_all
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.lib.printing import go_template
+from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.docker.prompts import parse_filters, parse_time
+from knarr.ctl.container.group import engine_command
+from knarr.ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import go_template
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Event

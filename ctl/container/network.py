@@ -3,15 +3,15 @@
 from ipaddress import ip_network
 from typing import Any
 
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.flags import parse_pairs
-from ctl.client.docker.prompts import confirm, parse_filters
-from ctl.client.images.docker_config import preference, with_prune_filters
-from ctl.container.group import engine_command, for_each, show_documents
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.lib.printing import docker_format
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.flags import parse_pairs
+from knarr.ctl.client.docker.prompts import confirm, parse_filters
+from knarr.ctl.client.images.docker_config import preference, with_prune_filters
+from knarr.ctl.container.group import engine_command, for_each, show_documents
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import docker_format
 
 COLUMNS = {"ID": "NETWORK ID", "Name": "NAME", "Driver": "DRIVER", "Scope": "SCOPE"}
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
@@ -22,7 +22,7 @@ Texts = tuple[str, ...]
 network = cli.Group(
     "Manage networks. Containers on a network resolve each other by name, and are isolated from other networks.",
     {
-        name: f"ctl.container.network:{name}"
+        name: f"knarr.ctl.container.network:{name}"
         for name in ("connect", "create", "disconnect", "inspect", "ls", "prune", "rm")
     },
     {"list": "ls", "remove": "rm"},

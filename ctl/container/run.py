@@ -3,14 +3,14 @@ container."""
 
 from typing import Any
 
-from ctl.client.docker import flags, streams
-from ctl.client.docker.engine import Client, path_of
-from ctl.client.docker.errors import DaemonError
-from ctl.container.create import OPTIONS, create_container
-from ctl.container.group import RUN_ERROR_EXIT_CODE, engine_command, for_each_named, names_of
-from ctl.lib.errors import Failure, fail
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.client.docker import flags, streams
+from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.container.create import OPTIONS, create_container
+from knarr.ctl.container.group import RUN_ERROR_EXIT_CODE, engine_command, for_each_named, names_of
+from knarr.ctl.lib.errors import Failure, fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
 
 detach_keys = cli.option(
     "--detach-keys",

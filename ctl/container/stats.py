@@ -4,14 +4,14 @@ import time
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from ctl.client.docker.container_rows import name_of
-from ctl.client.docker.engine import Client, path_of
-from ctl.client.docker.errors import DaemonError
-from ctl.client.images.docker_config import preference
-from ctl.container.group import engine_command
-from ctl.lib.parsing import cli
-from ctl.lib.printing.docker_format import format_rows, table
-from ctl.lib.printing.formatting import human_size
+from knarr.ctl.client.docker.container_rows import name_of
+from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.images.docker_config import preference
+from knarr.ctl.container.group import engine_command
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.docker_format import format_rows, table
+from knarr.ctl.lib.printing.formatting import human_size
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Stats

@@ -5,18 +5,18 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from ctl.client.docker import container_rows
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.prompts import confirm, parse_filters, print_deleted, print_prune_summary
-from ctl.client.images.docker_config import with_prune_filters
-from ctl.container import volume
-from ctl.container.group import engine_command
-from ctl.container.lifecycle import PRUNE_FILTERS
-from ctl.lib.parsing import cli
-from ctl.lib.printing import docker_format
-from ctl.lib.printing.formatting import ago, human_size
-from ctl.lib.printing.go_template import render
+from knarr.ctl.client.docker import container_rows
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.prompts import confirm, parse_filters, print_deleted, print_prune_summary
+from knarr.ctl.client.images.docker_config import with_prune_filters
+from knarr.ctl.container import volume
+from knarr.ctl.container.group import engine_command
+from knarr.ctl.container.lifecycle import PRUNE_FILTERS
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import docker_format
+from knarr.ctl.lib.printing.formatting import ago, human_size
+from knarr.ctl.lib.printing.go_template import render
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,7 +33,7 @@ DETAILS = {
 
 system = cli.Group(
     "Show and reclaim the disk space used by containers, images and volumes, and show engine information.",
-    {name: f"ctl.container.system:{name}" for name in ("df", "info", "prune", "version")},
+    {name: f"knarr.ctl.container.system:{name}" for name in ("df", "info", "prune", "version")},
 )
 with_template = cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
 

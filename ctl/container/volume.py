@@ -2,14 +2,14 @@
 
 from typing import TYPE_CHECKING
 
-from ctl.client.docker.engine import Client
-from ctl.client.docker.flags import parse_pairs
-from ctl.client.docker.prompts import confirm, parse_filters, print_prune_summary
-from ctl.client.images.docker_config import preference, with_prune_filters
-from ctl.container.group import engine_command, for_each_named, show_documents
-from ctl.lib.parsing import cli
-from ctl.lib.printing import docker_format
-from ctl.lib.printing.formatting import human_size
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.flags import parse_pairs
+from knarr.ctl.client.docker.prompts import confirm, parse_filters, print_prune_summary
+from knarr.ctl.client.images.docker_config import preference, with_prune_filters
+from knarr.ctl.container.group import engine_command, for_each_named, show_documents
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import docker_format
+from knarr.ctl.lib.printing.formatting import human_size
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Volume
@@ -20,7 +20,7 @@ PRUNE_FILTERS = ("all", "label", "label!")
 
 volume = cli.Group(
     "Manage volumes: directories that outlive the containers that mount them.",
-    {name: f"ctl.container.volume:{name}" for name in ("create", "inspect", "ls", "prune", "rm")},
+    {name: f"knarr.ctl.container.volume:{name}" for name in ("create", "inspect", "ls", "prune", "rm")},
     {"list": "ls", "remove": "rm"},
 )
 names_of = cli.argument("names", nargs=-1, required=True, metavar="VOLUME...")

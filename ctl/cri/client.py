@@ -4,17 +4,17 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ctl.client.context import Context
-from ctl.cri.group import settings_of
-from ctl.cri.options import with_template
-from ctl.cri.settings import Settings
-from ctl.lib.errors import CtlError, unreachable
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.cri.group import settings_of
+from knarr.ctl.cri.options import with_template
+from knarr.ctl.cri.settings import Settings
+from knarr.ctl.lib.errors import CtlError, unreachable
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
     import grpc
 
-    from protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
+    from knarr.protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
 
 Function = Callable[..., Any]
 T = TypeVar("T")
@@ -24,7 +24,7 @@ class Cri:
     """Clients for both CRI services of a runtime. ``call`` awaits a call and converts its error."""
 
     def __init__(self, settings: Settings, channel: "grpc.aio.Channel", image_channel: "grpc.aio.Channel") -> None:
-        from protos.cri import runtime_pb2_grpc
+        from knarr.protos.cri import runtime_pb2_grpc
 
         self.settings, self.endpoint = settings, settings.runtime_endpoint
         self.runtime: RuntimeServiceStub = runtime_pb2_grpc.RuntimeServiceStub(channel)

@@ -1,7 +1,7 @@
 """``ctl cri``: crictl's commands. Importing this module loads neither gRPC nor generated code nor aiohttp."""
 
-from ctl.cri import config_command, containers, extensions, images, logs, pods, runtime_info, stats, streams
-from ctl.cri.group import cri
+from knarr.ctl.cri import config_command, containers, extensions, images, logs, pods, runtime_info, stats, streams
+from knarr.ctl.cri.group import cri
 
 __all__ = [
     "config_command",

@@ -6,14 +6,14 @@ import uuid
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ctl.lib.console.text_files import text_of
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.console.text_files import text_of
+from knarr.ctl.lib.errors import CtlError
 from knarr.storage.user_files import read_file
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import FieldDescriptor
 
-    from protos.cri.runtime_pb2 import ContainerConfig, PodSandboxConfig
+    from knarr.protos.cri.runtime_pb2 import ContainerConfig, PodSandboxConfig
 
 ConfigT = TypeVar("ConfigT", "PodSandboxConfig", "ContainerConfig")
 SIGNAL_PREFIX = "SIGNAL_"
@@ -21,7 +21,7 @@ SIGNAL_PREFIX = "SIGNAL_"
 
 def load_pod_config(path: Path) -> "PodSandboxConfig":
     """Read a PodSandboxConfig. Generate a missing uid. Raises CtlError, which names file and field."""
-    from protos.cri.runtime_pb2 import PodSandboxConfig
+    from knarr.protos.cri.runtime_pb2 import PodSandboxConfig
 
     config = _load(path, PodSandboxConfig())
     if not (config.metadata.name and config.metadata.namespace):
@@ -32,7 +32,7 @@ def load_pod_config(path: Path) -> "PodSandboxConfig":
 
 def load_container_config(path: Path) -> "ContainerConfig":
     """Read a ContainerConfig. Raises CtlError, which names file and field."""
-    from protos.cri.runtime_pb2 import ContainerConfig
+    from knarr.protos.cri.runtime_pb2 import ContainerConfig
 
     config = _load(path, ContainerConfig())
     if not config.metadata.name:

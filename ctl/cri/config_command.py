@@ -2,14 +2,14 @@
 
 from pathlib import Path
 
-from ctl.client.completion import completion
-from ctl.client.context import Context
-from ctl.cri.group import cri, file_of
-from ctl.cri.settings import KEYS, Settings, read, write
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.parser import HelpRequested
-from ctl.lib.printing import formatting
+from knarr.ctl.client.completion import completion
+from knarr.ctl.client.context import Context
+from knarr.ctl.cri.group import cri, file_of
+from knarr.ctl.cri.settings import KEYS, Settings, read, write
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.parser import HelpRequested
+from knarr.ctl.lib.printing import formatting
 
 
 @cli.command("config")

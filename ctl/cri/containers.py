@@ -5,20 +5,20 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ctl.cri import options
-from ctl.cri.client import Cri, cri_command, for_each
-from ctl.cri.config import SIGNAL_PREFIX, load_container_config, load_pod_config
-from ctl.cri.group import cri
-from ctl.cri.images import credentials, pull_image
-from ctl.cri.pods import run_pod
-from ctl.cri.selection import find_containers, id_of_image, namespace_of, pod_name_of
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with, warn_ignored
-from ctl.lib.printing import formatting
+from knarr.ctl.cri import options
+from knarr.ctl.cri.client import Cri, cri_command, for_each
+from knarr.ctl.cri.config import SIGNAL_PREFIX, load_container_config, load_pod_config
+from knarr.ctl.cri.group import cri
+from knarr.ctl.cri.images import credentials, pull_image
+from knarr.ctl.cri.pods import run_pod
+from knarr.ctl.cri.selection import find_containers, id_of_image, namespace_of, pod_name_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
+from knarr.ctl.lib.printing import formatting
 
 if TYPE_CHECKING:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
 COLUMNS = ("CONTAINER", "IMAGE", "CREATED", "STATE", "NAME", "ATTEMPT", "POD ID", "POD", "NAMESPACE")
 STATES = ("Created", "Running", "Exited", "Unknown")
@@ -70,7 +70,7 @@ async def ps(
 
 
 async def _repo_tag(cri: Cri, image: str) -> str:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=image))
     tags = (await cri.call(cri.images.ImageStatus(request), f'image status for "{image}"')).image.repo_tags
@@ -139,7 +139,7 @@ async def inspect(
 
 async def status_of(cri: Cri, container_id: str, verbose: bool = False) -> pb.ContainerStatusResponse:
     """The ContainerStatus response. Raises CtlError."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.ContainerStatusRequest(container_id=container_id, verbose=verbose)
     response: pb.ContainerStatusResponse = await cri.call(
@@ -159,7 +159,7 @@ def _status_dict(status: pb.ContainerStatus) -> dict[str, Any]:
 
 
 def _print_status(response: pb.ContainerStatusResponse) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     status = response.status
     fields: list[tuple[str, object]] = [
@@ -220,7 +220,7 @@ async def _create(
     cancel_timeout: float,
     **auth: str,
 ) -> str:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     container = load_container_config(config)
     if pull:
@@ -242,7 +242,7 @@ async def start(
 
 
 async def _start(cri: Cri, container_id: str) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     rpc = cri.runtime.StartContainer(pb.StartContainerRequest(container_id=container_id))
     await cri.call(rpc, f'starting the container "{container_id}"')
@@ -290,7 +290,7 @@ async def stop(
 
 
 async def _stop(cri: Cri, container_id: str, timeout_s: int) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.StopContainerRequest(container_id=container_id, timeout=timeout_s)
     await cri.call(cri.runtime.StopContainer(request), f'stopping the container "{container_id}"')
@@ -314,7 +314,7 @@ async def rm(
 
 
 async def _remove(cri: Cri, container_id: str, force: bool, keep_logs: bool) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     status = (await status_of(cri, container_id)).status
     if status.state == pb.CONTAINER_RUNNING:
@@ -349,7 +349,7 @@ async def update(
     **limits: Any,
 ) -> None:
     """Change the resource limits of one or more running containers."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     resources = pb.LinuxContainerResources(cpu_shares=cpu_share, memory_limit_in_bytes=memory, **limits)
     for container_id in ids:

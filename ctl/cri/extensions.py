@@ -7,20 +7,20 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from ctl.cri import options, procfs
-from ctl.cri.client import Cri, cri_command
-from ctl.cri.containers import STATES, status_of
-from ctl.cri.group import cri
-from ctl.cri.pods import STATES as POD_STATES
-from ctl.cri.selection import find_pods
-from ctl.cri.stats import CLEAR_SCREEN, cpu_percent
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.printing import formatting
+from knarr.ctl.cri import options, procfs
+from knarr.ctl.cri.client import Cri, cri_command
+from knarr.ctl.cri.containers import STATES, status_of
+from knarr.ctl.cri.group import cri
+from knarr.ctl.cri.pods import STATES as POD_STATES
+from knarr.ctl.cri.selection import find_pods
+from knarr.ctl.cri.stats import CLEAR_SCREEN, cpu_percent
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import formatting
 from knarr.linux.procfs import name as process_name
 
 if TYPE_CHECKING:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
 TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID")
 
@@ -82,7 +82,7 @@ async def top(
 
 
 async def _sample(cri: Cri) -> dict[str, Any]:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     rpc = cri.runtime.ListContainerStats(pb.ListContainerStatsRequest())
     return {stats.attributes.id: stats for stats in (await cri.call(rpc, "listing container stats")).stats}
@@ -137,7 +137,7 @@ def draw(branch: Branch) -> Iterator[str]:
 
 
 async def _pod(cri: Cri, pod_id: str) -> Branch:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id, verbose=True)
     response = await cri.call(cri.runtime.PodSandboxStatus(request), f'getting the pod sandbox status of "{pod_id}"')

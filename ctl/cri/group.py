@@ -6,11 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ctl.client.context import RUNTIME_VARIABLE, Context
-from ctl.cri.options import duration
-from ctl.cri.settings import DEFAULT_PATH, Settings, read
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import RUNTIME_VARIABLE, Context
+from knarr.ctl.cri.options import duration
+from knarr.ctl.cri.settings import DEFAULT_PATH, Settings, read
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 
 def seconds(text: str) -> int:

@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 
 if TYPE_CHECKING:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
 
 def filter_images(images: Sequence[pb.Image], conditions: Sequence[str]) -> list[pb.Image]:

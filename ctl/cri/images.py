@@ -5,18 +5,18 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.cri import options
-from ctl.cri.client import Cri, cri_command
-from ctl.cri.config import load_pod_config
-from ctl.cri.group import cri
-from ctl.cri.image_filter import filter_images
-from ctl.cri.selection import find_containers
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.printing import formatting
+from knarr.ctl.cri import options
+from knarr.ctl.cri.client import Cri, cri_command
+from knarr.ctl.cri.config import load_pod_config
+from knarr.ctl.cri.group import cri
+from knarr.ctl.cri.image_filter import filter_images
+from knarr.ctl.cri.selection import find_containers
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import formatting
 
 if TYPE_CHECKING:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
 by_condition = cli.option(
     *("-f", "--filter", "conditions"),
@@ -62,7 +62,7 @@ async def images(
 
 async def find_images(cri: Cri, repository: str = "") -> list[pb.Image]:
     """The runtime's images, sorted by name and optionally limited to ``repository``. Raises CtlError."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     image_filter = pb.ImageFilter(image=pb.ImageSpec(image=repository)) if repository else None
     response = await cri.call(cri.images.ListImages(pb.ListImagesRequest(filter=image_filter)), "listing images")
@@ -128,7 +128,7 @@ def _print_status(response: pb.ImageStatusResponse) -> None:
 
 async def image_status(cri: Cri, reference: str, verbose: bool = False) -> pb.ImageStatusResponse:
     """The ImageStatus response. Raises CtlError, also when there is no such image."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference), verbose=verbose)
     response: pb.ImageStatusResponse = await cri.call(
@@ -155,7 +155,7 @@ async def pull(
     **auth: str,
 ) -> None:
     """Pull an image from a registry."""
-    from ctl.cri.config import labels_of
+    from knarr.ctl.cri.config import labels_of
 
     sandbox = load_pod_config(pod_config) if pod_config else None
     reference = await pull_image(
@@ -166,7 +166,7 @@ async def pull(
 
 def credentials(creds: str = "", auth: str = "", username: str = "") -> pb.AuthConfig | None:
     """The AuthConfig for the flags; None without any. Asks for the password if the flags have only a user."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     if bool(creds) + bool(auth) + bool(username) > 1:
         raise CtlError("--creds, --auth and --username are mutually exclusive")
@@ -191,7 +191,7 @@ async def pull_image(
     timeout_s: float = 0.0,
 ) -> str:
     """Pull and return the image's reference. Raises CtlError."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     spec = pb.ImageSpec(image=image, annotations=annotations or {})
     request = pb.PullImageRequest(image=spec, auth=auth, sandbox_config=sandbox)
@@ -219,14 +219,14 @@ async def rmi(
 
 
 async def _used_image_ids(cri: Cri) -> set[str]:
-    from ctl.cri.selection import id_of_image
+    from knarr.ctl.cri.selection import id_of_image
 
     containers = await find_containers(cri, every=True)
     return {container.image_id or await id_of_image(cri, container.image.image) for container in containers}
 
 
 async def _remove(cri: Cri, image_id: str) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     image = (await image_status(cri, image_id)).image
     rpc = cri.images.RemoveImage(pb.RemoveImageRequest(image=pb.ImageSpec(image=image_id)))
@@ -239,7 +239,7 @@ async def _remove(cri: Cri, image_id: str) -> None:
 @options.document()
 async def imagefsinfo(cri: Cri, form: str) -> None:
     """Return image filesystem info."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     response = await cri.call(cri.images.ImageFsInfo(pb.ImageFsInfoRequest()), "getting image filesystem info")
     if form != "table":

@@ -7,18 +7,18 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.cri.client import Cri, cri_command
-from ctl.cri.containers import status_of
-from ctl.cri.group import cri
-from ctl.lib.console.terminal import write_all
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_since
 from knarr.containers.crilog import STREAMS, Formatter, parse
 from knarr.containers.logreader import LogReader
+from knarr.ctl.cri.client import Cri, cri_command
+from knarr.ctl.cri.containers import status_of
+from knarr.ctl.cri.group import cri
+from knarr.ctl.lib.console.terminal import write_all
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_since
 
 if TYPE_CHECKING:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
 FOLLOW_S = 0.2
 """The pause between reads of a followed file. Python has no inotify."""
@@ -67,14 +67,14 @@ async def logs(
 
 
 async def _reopen(cri: Cri, container_id: str) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     rpc = cri.runtime.ReopenContainerLog(pb.ReopenContainerLogRequest(container_id=container_id))
     await cri.call(rpc, "reopening container logs")
 
 
 async def _is_running(cri: Cri, container_id: str) -> bool:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     return (await status_of(cri, container_id)).status.state == pb.CONTAINER_RUNNING
 

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.cli import Choice
-from ctl.lib.parsing.durations import parse_duration
-from ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.cli import Choice
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.parsing.flags import warn_ignored
 
 Function = Callable[..., Any]
 

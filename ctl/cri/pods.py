@@ -5,18 +5,18 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ctl.cri import options
-from ctl.cri.client import Cri, cri_command, for_each
-from ctl.cri.config import load_pod_config
-from ctl.cri.group import cri
-from ctl.cri.selection import find_pods
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
-from ctl.lib.printing import formatting
+from knarr.ctl.cri import options
+from knarr.ctl.cri.client import Cri, cri_command, for_each
+from knarr.ctl.cri.config import load_pod_config
+from knarr.ctl.cri.group import cri
+from knarr.ctl.cri.selection import find_pods
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.lib.printing import formatting
 
 if TYPE_CHECKING:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
 COLUMNS = ("POD ID", "CREATED", "STATE", "NAME", "NAMESPACE", "ATTEMPT", "RUNTIME")
 STATES = {0: "Ready", 1: "NotReady"}
@@ -89,7 +89,7 @@ async def inspectp(
     cri: Cri, form: str, quiet: bool, ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="POD-ID..."), **filters: Any
 ) -> None:
     """Display the status of one or more pods."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     options.warn_ignored_filters(ids, filters)
     selected = ids or [pod.id for pod in await find_pods(cri, **filters)]
@@ -114,7 +114,7 @@ async def inspectp(
 
 
 def _print_status(response: pb.PodSandboxStatusResponse) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     fields = _fields(response.status)
     fields[5] = ("Status", pb.PodSandboxState.Name(response.status.state))
@@ -137,7 +137,7 @@ async def runp(
 
 async def run_pod(cri: Cri, config: pb.PodSandboxConfig, runtime: str, timeout_s: float = 0.0) -> str:
     """Run a sandbox and return its id. Raises CtlError."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.RunPodSandboxRequest(config=config, runtime_handler=runtime)
     rpc = cri.runtime.RunPodSandbox(request, timeout=timeout_s or None)
@@ -169,7 +169,7 @@ async def rmp(
 
 
 async def _remove(cri: Cri, pod_id: str, force: bool) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id)
     status = (await cri.call(cri.runtime.PodSandboxStatus(request), f'getting sandbox status of pod "{pod_id}"')).status
@@ -184,7 +184,7 @@ async def _remove(cri: Cri, pod_id: str, force: bool) -> None:
 
 
 async def _stop(cri: Cri, pod_id: str) -> None:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     rpc = cri.runtime.StopPodSandbox(pb.StopPodSandboxRequest(pod_sandbox_id=pod_id))
     await cri.call(rpc, f'stopping the pod sandbox "{pod_id}"')

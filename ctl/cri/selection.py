@@ -5,13 +5,13 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ctl.cri.client import Cri
-from ctl.cri.config import labels_of
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.cri.client import Cri
+from knarr.ctl.cri.config import labels_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.flags import warn_ignored
 
 if TYPE_CHECKING:
-    from protos.cri.runtime_pb2 import Container, PodSandbox
+    from knarr.protos.cri.runtime_pb2 import Container, PodSandbox
 
 POD_NAME = "io.kubernetes.pod.name"
 POD_NAMESPACE = "io.kubernetes.pod.namespace"
@@ -31,7 +31,7 @@ async def find_pods(
     last: int = 0,
 ) -> list["PodSandbox"]:
     """The pods that match all filters, newest first. Raises CtlError."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     pod_filter = pb.PodSandboxFilter(id=by_id, label_selector=labels_of(labels))
     if state:
@@ -58,7 +58,7 @@ async def find_containers(
 ) -> list["Container"]:
     """The containers that match all filters, newest first. Only running ones, unless the filters have ``every``, a
     state, or a count. Raises CtlError."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     warn_ignored("with --latest or --last", {"--state": state and (latest or last)})
     container_filter = pb.ContainerFilter(id=by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
@@ -79,7 +79,7 @@ async def find_containers(
 
 async def id_of_image(cri: Cri, reference: str) -> str:
     """The id of the image with this reference; empty if there is none."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference))
     response: pb.ImageStatusResponse = await cri.call(

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 from knarr.formats.text import decode_text
 from knarr.storage.files import make_directory, replace_file
 from knarr.storage.user_files import read_file

@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from ctl.cri import options
-from ctl.cri.client import Cri, cri_command
-from ctl.cri.config import labels_of
-from ctl.cri.group import cri
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.printing import formatting
+from knarr.ctl.cri import options
+from knarr.ctl.cri.client import Cri, cri_command
+from knarr.ctl.cri.config import labels_of
+from knarr.ctl.cri.group import cri
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import formatting
 
 if TYPE_CHECKING:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
 Stats = TypeVar("Stats", bound="pb.ContainerStats | pb.PodSandboxStats")
 CONTAINER_COLUMNS = ("CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP")
@@ -43,7 +43,7 @@ async def stats(
     every: bool = cli.option("-a", "--all", help="Also show containers without any usage."),
 ) -> None:
     """List container(s) resource usage statistics."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     stats_filter = pb.ContainerStatsFilter(id=container or by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
 
@@ -77,7 +77,7 @@ async def statsp(
     pod: str = cli.argument(default="", metavar="[ID]"),
 ) -> None:
     """List pod statistics."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     stats_filter = pb.PodSandboxStatsFilter(id=pod or by_id, label_selector=labels_of(labels))
 

@@ -6,14 +6,14 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-from ctl.cri import options
-from ctl.cri.client import Cri, cri_command
-from ctl.cri.group import cri
-from ctl.cri.selection import find_containers
-from ctl.lib.console.stream_client import StreamTLS, forward_connection, run_stream
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.cri import options
+from knarr.ctl.cri.client import Cri, cri_command
+from knarr.ctl.cri.group import cri
+from knarr.ctl.cri.selection import find_containers
+from knarr.ctl.lib.console.stream_client import StreamTLS, forward_connection, run_stream
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
 
 tls_flags = cli.options(
     cli.option("--tls-sni", "--tls-server-name", default="localhost", metavar="NAME", help="Server name to verify."),
@@ -98,7 +98,7 @@ async def _targets(cri: Cri, words: tuple[str, ...], filters: dict[str, Any]) ->
 
 
 async def _exec_sync(cri: Cri, container_id: str, command: list[str], timeout_s: int) -> int:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=timeout_s)
     response = await cri.call(cri.runtime.ExecSync(request), f"executing command in container {container_id}")
@@ -110,7 +110,7 @@ async def _exec_sync(cri: Cri, container_id: str, command: list[str], timeout_s:
 
 
 async def _exec(cri: Cri, container_id: str, command: list[str], stdin: bool, tty: bool, tls: StreamTLS) -> int:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     _require_terminal(stdin, tty)
     request = pb.ExecRequest(container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
@@ -136,7 +136,7 @@ async def attach(
     **tls: str,
 ) -> None:
     """Attach to a running container."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     _require_terminal(stdin, tty)
     request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
@@ -157,7 +157,7 @@ async def port_forward(
     **tls: str,
 ) -> None:
     """Forward local ports to a pod, until Ctrl-C."""
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     _warn_ignored_transport(transport)
     stream_tls = StreamTLS(**tls)
@@ -185,7 +185,7 @@ def parse_port(text: str) -> tuple[int, int]:
 
 
 async def _listen(cri: Cri, pod_id: str, local: int, remote: int, tls: StreamTLS) -> list[asyncio.Server]:
-    from protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2 as pb
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         cli.echo(f"Handling connection for {port}")

@@ -4,6 +4,6 @@ Reading order: steps.py (the demo itself), runner.py (runs and prints commands),
 exec -it), traffic.py (a client that sends requests continuously), leaks.py (finds resources that a cluster leaks).
 """
 
-from ctl.demo.command import demo
+from knarr.ctl.demo.command import demo
 
 __all__ = ["demo"]

@@ -5,17 +5,17 @@ import sys
 import time
 from pathlib import Path
 
-from ctl.client.context import Context
-from ctl.demo import leaks
-from ctl.demo.runner import DemoRun, StepFailed
-from ctl.demo.steps import Step, demo_steps
-from ctl.lib.defaults import STATE_DIR
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.local.host.port_offset import free_offset
-from ctl.local.host.ports import PORT_OFFSETS
-from ctl.local.host.rootless.namespaces import inside
-from ctl.local.state.layout import Layout
+from knarr.ctl.client.context import Context
+from knarr.ctl.demo import leaks
+from knarr.ctl.demo.runner import DemoRun, StepFailed
+from knarr.ctl.demo.steps import Step, demo_steps
+from knarr.ctl.lib.defaults import STATE_DIR
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.port_offset import free_offset
+from knarr.ctl.local.host.ports import PORT_OFFSETS
+from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.state.layout import Layout
 
 DEMO_STATE_DIR = Path(f"{STATE_DIR}-demo")
 

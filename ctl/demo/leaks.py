@@ -20,19 +20,19 @@ from pathlib import Path
 import grpc
 from pyroute2 import IPRoute
 
-from ctl.local.host.processes import variable
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.reservations import TABLE
+from knarr.ctl.local.host.processes import variable
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.reservations import TABLE
 from knarr.linux import procfs
-from protos.cri import runtime_pb2 as cri
-from protos.cri import runtime_pb2_grpc
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2_grpc
 
 Resource = tuple[str, str]
 """Kind and name."""
 
 KINDS = ("process", "mount", "network namespace", "link", "route", "nftables table", "cgroup", "file")
 FILE_ROOTS = ("/run", "/tmp", "/var/lib", "/var/run", "/var/log", "/var/tmp", "/var/cache", "/etc", "/dev", "/opt")
-PROGRAM = (Path(__file__).parents[2], Path(sys.prefix))
+PROGRAM = (Path(__file__).resolve().parents[2], Path(sys.prefix))
 """The directories of this program. Bytecode that Python writes there does not belong to the cluster."""
 
 ID_PREFIX_LENGTH = 11

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
-from ctl.client.context import environment_for
-from ctl.demo.leaks import Markers
-from ctl.lib.parsing import cli
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.client.context import environment_for
+from knarr.ctl.demo.leaks import Markers
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings, read_settings
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ class DemoRun:
 
     def argv(self, *words: str) -> Sequence[str]:
         """The command line that is executed for ``ctl words...``."""
-        return [sys.executable, "-P", "-m", "ctl", *words]
+        return [sys.executable, "-P", "-m", "knarr.ctl", *words]
 
     def ctl(self, *words: str, shown: bool = True, code: int = 0, lines: int = SHOWN_LINES) -> str:
         """Run ``ctl words...``, and print the command and its output. Returns its standard output.

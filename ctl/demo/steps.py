@@ -11,12 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ctl.demo import leaks
-from ctl.demo.runner import DemoRun, StepFailed, expect
-from ctl.demo.terminal import TerminalSession
-from ctl.demo.traffic import Traffic, http_get
-from ctl.lib.examples import examples_dir
-from ctl.local.host import processes
+from knarr.ctl.demo import leaks
+from knarr.ctl.demo.runner import DemoRun, StepFailed, expect
+from knarr.ctl.demo.terminal import TerminalSession
+from knarr.ctl.demo.traffic import Traffic, http_get
+from knarr.ctl.lib.examples import examples_dir
+from knarr.ctl.local.host import processes
 
 PORT = 8080
 EXAMPLE = (examples_dir() / "kubia").resolve()

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from types import TracebackType
 from typing import Self
 
-from ctl.demo.runner import StepFailed
+from knarr.ctl.demo.runner import StepFailed
 
 TIMEOUT_S = 20.0
 

@@ -7,28 +7,28 @@ from dataclasses import dataclass, field, replace
 from os.path import relpath
 from pathlib import Path
 
-from control.api.kinds import by_kind
-from ctl.client.objects.charts import NO_CLUSTER, Release, is_auxiliary
-from ctl.dev.charts import read_releases
-from ctl.dev.choice import Choice, Selection, choose_files, has_default_compose_file
-from ctl.dev.discovery.candidates import find_candidates, format_commands
-from ctl.dev.discovery.dockerfiles import base_name, dev_name, guess_sources, sources_of_flags
-from ctl.dev.skaffold.artifacts import find_artifacts, model_of_artifacts
-from ctl.dev.skaffold.config import load_config
-from ctl.dev.skaffold.manifests import find_releases, read_objects
-from ctl.dev.skaffold.pipeline import Pipeline, pipeline_of
-from ctl.dev.sources import find_manifests, read_documents
-from ctl.dev.workloads import chart_of, containers_of, defined_by, template_of
-from ctl.lib.errors import CtlError, fail
-from ctl.projects.compose.build_order import base_images, bases_of, full_name
-from ctl.projects.compose.convert import SEEDER_SUFFIX, object_name
-from ctl.projects.compose.loader import Options, load
-from ctl.projects.compose.local import LocalConversion
-from ctl.projects.compose.model import Service, model_of
-from ctl.projects.compose.progress import warn
-from ctl.projects.compose.project import Project, may_be_one_shot
-from ctl.projects.compose.schema import Data
 from knarr.containers.image_names import repository_of
+from knarr.control.api.kinds import by_kind
+from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, is_auxiliary
+from knarr.ctl.dev.charts import read_releases
+from knarr.ctl.dev.choice import Choice, Selection, choose_files, has_default_compose_file
+from knarr.ctl.dev.discovery.candidates import find_candidates, format_commands
+from knarr.ctl.dev.discovery.dockerfiles import base_name, dev_name, guess_sources, sources_of_flags
+from knarr.ctl.dev.skaffold.artifacts import find_artifacts, model_of_artifacts
+from knarr.ctl.dev.skaffold.config import load_config
+from knarr.ctl.dev.skaffold.manifests import find_releases, read_objects
+from knarr.ctl.dev.skaffold.pipeline import Pipeline, pipeline_of
+from knarr.ctl.dev.sources import find_manifests, read_documents
+from knarr.ctl.dev.workloads import chart_of, containers_of, defined_by, template_of
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.compose.build_order import base_images, bases_of, full_name
+from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX, object_name
+from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.compose.local import LocalConversion
+from knarr.ctl.projects.compose.model import Service, model_of
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.compose.project import Project, may_be_one_shot
+from knarr.ctl.projects.compose.schema import Data
 
 ENV_TEMPLATES = tuple(
     pattern.format(word)

@@ -5,9 +5,9 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from control.api.codec import DecodeError, from_json
-from ctl.client.helm.program import HelmError, run_helm
-from ctl.client.objects.charts import (
+from knarr.control.api.codec import DecodeError, from_json
+from knarr.ctl.client.helm.program import HelmError, run_helm
+from knarr.ctl.client.objects.charts import (
     CHART_FILE,
     NO_CLUSTER,
     MissingDependencies,
@@ -18,13 +18,13 @@ from ctl.client.objects.charts import (
     preview,
     with_name,
 )
-from ctl.client.objects.manifests import Rendered, read_manifests
-from ctl.dev.workloads import CHART, add_metadata, key_of
-from ctl.lib.errors import fail
-from ctl.projects.build.context import find_dockerfile
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.schema import Data
-from ctl.projects.watch.rules import ALL_FILES
+from knarr.ctl.client.objects.manifests import Rendered, read_manifests
+from knarr.ctl.dev.workloads import CHART, add_metadata, key_of
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.watch.rules import ALL_FILES
 
 CHART_FILES = (CHART_FILE, "Chart.lock", "values.yaml", "values.schema.json", ".helmignore")
 CHART_SUBDIRECTORIES = ("templates", "charts", "crds", "files")

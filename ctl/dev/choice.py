@@ -5,15 +5,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ctl.client.objects.charts import is_chart
-from ctl.dev.discovery.candidates import Format, clear_choice, find_candidates, format_commands
-from ctl.dev.discovery.files import is_compose_file, is_skaffold_file
-from ctl.dev.skaffold.config import NAMES as SKAFFOLD_NAMES
-from ctl.dev.sources import MANIFEST_DIRECTORIES, find_charts, find_manifests
-from ctl.lib.errors import fail
-from ctl.projects.build.context import find_dockerfile
-from ctl.projects.compose.loader import NAMES, first_file
-from ctl.projects.compose.progress import warn
+from knarr.ctl.client.objects.charts import is_chart
+from knarr.ctl.dev.discovery.candidates import Format, clear_choice, find_candidates, format_commands
+from knarr.ctl.dev.discovery.files import is_compose_file, is_skaffold_file
+from knarr.ctl.dev.skaffold.config import NAMES as SKAFFOLD_NAMES
+from knarr.ctl.dev.sources import MANIFEST_DIRECTORIES, find_charts, find_manifests
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.compose.loader import NAMES, first_file
+from knarr.ctl.projects.compose.progress import warn
 
 ALTERNATIVES_SHOWN = 5
 TILT_NOTE = (

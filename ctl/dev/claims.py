@@ -2,11 +2,11 @@
 
 import re
 
-from ctl.dev.origin import ORIGIN
-from ctl.dev.workloads import PROJECT, add_metadata
-from ctl.projects.compose.schema import Data
-from protos.k8s.apps_v1_pb2 import StatefulSet
-from protos.k8s.core_v1_pb2 import PersistentVolumeClaim
+from knarr.ctl.dev.origin import ORIGIN
+from knarr.ctl.dev.workloads import PROJECT, add_metadata
+from knarr.ctl.projects.compose.schema import Data
+from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 
 def with_marked_claims(document: Data, live: StatefulSet | None, project: str, origin: str) -> Data:

@@ -10,17 +10,17 @@ from hashlib import sha256
 from os import fsencode
 from pathlib import Path
 
-from control.client import Client
-from ctl.client.command import resolve_files
-from ctl.client.config import NoCluster
-from ctl.client.context import Context
-from ctl.dev.choice import Selection
-from ctl.dev.objects import Objects
-from ctl.dev.origin import Origin, image_owner, project_id
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
-from ctl.projects.compose.progress import report_progress
+from knarr.control.client import Client
+from knarr.ctl.client.command import resolve_files
+from knarr.ctl.client.config import NoCluster
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.objects import Objects
+from knarr.ctl.dev.origin import Origin, image_owner, project_id
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.projects.compose.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -124,13 +124,13 @@ def dev(
         origin = Origin(Path.cwd(), context.current_namespace())
         objects = Objects(client, project_id(*origin), origin)
         if exec_service is not None:
-            from ctl.dev.existing import run_in_service
+            from knarr.ctl.dev.existing import run_in_service
 
             return run_in_service(context, client, origin, selection, exec_service, services)
         if down:
             return _take_down(context, client, objects, origin, volumes, run_on)
         with _exclusive(context.layout.state_dir, objects.project):
-            from ctl.dev.session import Display, develop
+            from knarr.ctl.dev.session import Display, develop
 
             develop(
                 context, client, objects, selection, run_on or "", Display(logs if logs or no_logs else None, verbose)
@@ -140,7 +140,7 @@ def dev(
 
 
 def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bool) -> None:
-    from ctl.dev.dry_run import print_plan
+    from knarr.ctl.dev.dry_run import print_plan
 
     try:
         namespace = context.current_namespace()
@@ -153,11 +153,11 @@ def _take_down(
     context: Context, client: Client, objects: Objects, origin: Origin, with_claims: bool, place: str | None
 ) -> None:
     """Delete the project in one ``place``, or in both."""
-    from ctl.dev.existing import find_engine, find_project
-    from ctl.dev.helm.ownership import uninstall
-    from ctl.dev.placement import ENGINE, PODS
-    from ctl.dev.web_status import WebStatus
-    from ctl.projects.watch.images import Images
+    from knarr.ctl.dev.existing import find_engine, find_project
+    from knarr.ctl.dev.helm.ownership import uninstall
+    from knarr.ctl.dev.placement import ENGINE, PODS
+    from knarr.ctl.dev.web_status import WebStatus
+    from knarr.ctl.projects.watch.images import Images
 
     WebStatus(client, objects.project, origin.namespace).delete()  # of a command that was killed
     engine = find_engine(context, origin)

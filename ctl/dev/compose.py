@@ -8,26 +8,26 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from control.api import meta
-from control.api.storage.claims import SELECTED_NODE
-from control.client import Client, errors
-from control.insight.progress import WAITING
-from ctl.client.context import Context
-from ctl.dev import ports
-from ctl.dev.application import Application
-from ctl.dev.image_configs import ImageConfigs
-from ctl.dev.pods import Pods
-from ctl.dev.start_order import COMPLETED, HOLD_FIELDS, find_waiting, has_failed, meets_condition
-from ctl.dev.volumes import ServiceVolumes
-from ctl.dev.workloads import PROJECT, REVISION, Key, Version, Workload, add_metadata, key_of, template_of
-from ctl.local.state.settings import read_settings
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.progress import report_progress, warn
-from ctl.projects.compose.schema import Data
+from knarr.control.api import meta
+from knarr.control.api.storage.claims import SELECTED_NODE
+from knarr.control.client import Client, errors
+from knarr.control.insight.progress import WAITING
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev import ports
+from knarr.ctl.dev.application import Application
+from knarr.ctl.dev.image_configs import ImageConfigs
+from knarr.ctl.dev.pods import Pods
+from knarr.ctl.dev.start_order import COMPLETED, HOLD_FIELDS, find_waiting, has_failed, meets_condition
+from knarr.ctl.dev.volumes import ServiceVolumes
+from knarr.ctl.dev.workloads import PROJECT, REVISION, Key, Version, Workload, add_metadata, key_of, template_of
+from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.progress import report_progress, warn
+from knarr.ctl.projects.compose.schema import Data
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 from knarr.rpc.blocking_client import run_blocking
-from protos.k8s.apps_v1_pb2 import Deployment
-from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 WAITING_FOR_BUILD = "waiting for a build"
 MOUNTED_FILES = "knarr.dev/mounted-files"

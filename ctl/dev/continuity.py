@@ -8,12 +8,12 @@ import posixpath
 from collections.abc import Iterator
 from hashlib import sha256
 
-from control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS
-from ctl.dev.workloads import add_metadata
-from ctl.projects.compose.convert import SEEDER_SUFFIX, claim_spec, object_name
-from ctl.projects.compose.model import Service
-from ctl.projects.compose.schema import Data
-from ctl.projects.watch.rules import is_below
+from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS
+from knarr.ctl.dev.workloads import add_metadata
+from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX, claim_spec, object_name
+from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.watch.rules import is_below
 
 DEPENDENCY_DIRECTORIES = ("node_modules", "bower_components", "vendor", ".venv", "venv", "site-packages", "deps")
 """A volume of such a name has installed packages. Each pod gets them from its image, or a rebuild would not add one."""

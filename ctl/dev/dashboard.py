@@ -9,13 +9,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
-from ctl.dev.logs import ServiceLogs
-from ctl.dev.screen import Screen, is_interactive
-from ctl.dev.status import ServiceStatus, summary_lines, table, to_document, with_builds
-from ctl.dev.web_status import WebStatus
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.progress import details_hidden, report_progress, warn
-from ctl.projects.watch.loop import Loop, Overlays
+from knarr.ctl.dev.logs import ServiceLogs
+from knarr.ctl.dev.screen import Screen, is_interactive
+from knarr.ctl.dev.status import ServiceStatus, summary_lines, table, to_document, with_builds
+from knarr.ctl.dev.web_status import WebStatus
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.progress import details_hidden, report_progress, warn
+from knarr.ctl.projects.watch.loop import Loop, Overlays
 
 SECOND_DIGIT_S = 1.0
 """Keys act without Enter, so only the pause tells service 12 from service 1 and then service 2."""

@@ -9,27 +9,27 @@ from contextlib import contextmanager, redirect_stderr
 from os.path import relpath
 from pathlib import Path
 
-from control.api.custom.definitions import kinds_of
-from control.api.kinds import KINDS, KNOWN
-from control.client.http.discovery import synthesize_definitions
-from ctl.client.objects.charts import NO_CLUSTER, Release
-from ctl.dev.application import Application, assign_namespaces, load_application, load_compose_project
-from ctl.dev.choice import Selection
-from ctl.dev.placement import ENGINE, PLACES, PODS, Placement, choose_placement
-from ctl.dev.report import exposed_objects
-from ctl.dev.selection import select_services
-from ctl.dev.startup import settle_files
-from ctl.dev.workloads import containers_of, key_of, template_of
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
-from ctl.lib.sanitize import printable
-from ctl.projects.build.context import find_dockerfile
-from ctl.projects.compose.build_order import bases_of, in_build_order
-from ctl.projects.compose.progress import warn
-from ctl.projects.compose.schema import Data
-from ctl.projects.watch.builder import with_bases
-from ctl.projects.watch.rules import ALL_FILES, rules_of
-from protos.knarr.cluster_pb2 import Resource
+from knarr.control.api.custom.definitions import kinds_of
+from knarr.control.api.kinds import KINDS, KNOWN
+from knarr.control.client.http.discovery import synthesize_definitions
+from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
+from knarr.ctl.dev.application import Application, assign_namespaces, load_application, load_compose_project
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.placement import ENGINE, PLACES, PODS, Placement, choose_placement
+from knarr.ctl.dev.report import exposed_objects
+from knarr.ctl.dev.selection import select_services
+from knarr.ctl.dev.startup import settle_files
+from knarr.ctl.dev.workloads import containers_of, key_of, template_of
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.sanitize import printable
+from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.compose.build_order import bases_of, in_build_order
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.watch.builder import with_bases
+from knarr.ctl.projects.watch.rules import ALL_FILES, rules_of
+from knarr.protos.knarr.cluster_pb2 import Resource
 
 _VERSIONS = [
     f"v{major}{stage}" for major in "123" for stage in ("", *(s + n for s in ("alpha", "beta") for n in "1234"))

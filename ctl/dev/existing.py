@@ -7,27 +7,27 @@ from contextlib import redirect_stderr, suppress
 from pathlib import Path
 from typing import Any
 
-from control.client import Client
-from ctl.client.command import run_in_loop
-from ctl.client.context import Context
-from ctl.client.docker.engine import connect
-from ctl.client.docker.streams import execute
-from ctl.dev.application import load_compose_project
-from ctl.dev.choice import Selection
-from ctl.dev.engine.resources import Resources
-from ctl.dev.engine.target import find_service
-from ctl.dev.origin import ORIGIN, Origin, directory_of, project_id
-from ctl.dev.placement import Presence
-from ctl.dev.pods import main_container, workload_name
-from ctl.dev.workloads import PROJECT
-from ctl.lib.console.streams import exec_in
-from ctl.lib.errors import CtlError, Failure, fail
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.project import Project
+from knarr.control.client import Client
+from knarr.ctl.client.command import run_in_loop
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.docker.engine import connect
+from knarr.ctl.client.docker.streams import execute
+from knarr.ctl.dev.application import load_compose_project
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.engine.resources import Resources
+from knarr.ctl.dev.engine.target import find_service
+from knarr.ctl.dev.origin import ORIGIN, Origin, directory_of, project_id
+from knarr.ctl.dev.placement import Presence
+from knarr.ctl.dev.pods import main_container, workload_name
+from knarr.ctl.dev.workloads import PROJECT
+from knarr.ctl.lib.console.streams import exec_in
+from knarr.ctl.lib.errors import CtlError, Failure, fail
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.project import Project
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
 from knarr.rpc.blocking_client import run_blocking
-from protos.k8s.apps_v1_pb2 import Deployment
-from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
 
 PART_OF = "app.kubernetes.io/part-of"
 

@@ -7,10 +7,10 @@ import json
 import threading
 from contextlib import suppress
 
-from ctl.client.images.client import images_at, pb
-from ctl.lib.errors import CtlError, RpcErrorTranslator
-from ctl.projects.compose.schema import Data
-from ctl.projects.watch.images import inspect_image
+from knarr.ctl.client.images.client import images_at, pb
+from knarr.ctl.lib.errors import CtlError, RpcErrorTranslator
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.watch.images import inspect_image
 from knarr.rpc.blocking_client import run_blocking
 
 

@@ -8,11 +8,11 @@ import json
 from contextlib import suppress
 from typing import Any
 
-from control.api.codec import to_json
-from control.api.serialization.documents import Manifest
-from control.client import Client
-from control.commands.apply import LAST_APPLIED, applied_text, apply_one, create_patch
-from ctl.projects.compose.schema import Data
+from knarr.control.api.codec import to_json
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.client import Client
+from knarr.control.commands.apply import LAST_APPLIED, applied_text, apply_one, create_patch
+from knarr.ctl.projects.compose.schema import Data
 
 ANNOTATIONS_BYTES = 250 << 10
 """Just below the 256 KiB that the API server accepts for all annotations of an object."""

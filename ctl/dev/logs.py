@@ -4,9 +4,9 @@ import threading
 from collections import defaultdict, deque
 from collections.abc import Sequence
 
-from ctl.lib.console.prefixed_lines import PrefixedLines
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.progress import report_progress
+from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.progress import report_progress
 
 OLD_LINES = 5
 """How much is shown of the log of a container that was already running."""

@@ -21,21 +21,21 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from contextlib import suppress
 from typing import Any
 
-from control.api.kinds import KNOWN, UnknownKind, by_kind, by_message
-from control.api.meta import ApiObject
-from control.api.pods.images import images_of, workload_kinds
-from control.api.serialization.decode import from_json
-from control.api.serialization.documents import Manifest
-from control.api.serialization.encode import to_json
-from control.client import Client, errors
-from control.commands.apply import LAST_APPLIED
-from ctl.client.helm.history import is_revision
-from ctl.client.objects.deletion import wait_until_gone
-from ctl.client.objects.targets import Target
-from ctl.dev import claims
-from ctl.dev.large_objects import apply_any_size, last_applied, patch_between
-from ctl.dev.origin import ORIGIN, Origin, directory_of
-from ctl.dev.workloads import (
+from knarr.control.api.kinds import KNOWN, UnknownKind, by_kind, by_message
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.pods.images import images_of, workload_kinds
+from knarr.control.api.serialization.decode import from_json
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.client import Client, errors
+from knarr.control.commands.apply import LAST_APPLIED
+from knarr.ctl.client.helm.history import is_revision
+from knarr.ctl.client.objects.deletion import wait_until_gone
+from knarr.ctl.client.objects.targets import Target
+from knarr.ctl.dev import claims
+from knarr.ctl.dev.large_objects import apply_any_size, last_applied, patch_between
+from knarr.ctl.dev.origin import ORIGIN, Origin, directory_of
+from knarr.ctl.dev.workloads import (
     CHART,
     PROJECT,
     REVISION,
@@ -45,12 +45,12 @@ from ctl.dev.workloads import (
     key_of,
     template_of,
 )
-from ctl.lib.errors import fail
-from ctl.projects.compose.progress import report_detail, report_progress, warn
-from ctl.projects.compose.schema import Data
-from protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
-from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.core_v1_pb2 import Namespace, PersistentVolumeClaim, Pod, Service
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.progress import report_detail, report_progress, warn
+from knarr.ctl.projects.compose.schema import Data
+from knarr.protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import Namespace, PersistentVolumeClaim, Pod, Service
 
 SHARED_KINDS = ("Namespace", "CustomResourceDefinition", "PersistentVolume")
 CLAIM = "PersistentVolumeClaim"

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
-from ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.convert import object_name
 
 ORIGIN = "knarr.dev/origin"
 """An annotation of the objects that ``ctl dev`` has created: ``INODE:PATH`` of its directory."""

@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
-from ctl.lib.errors import fail
-from ctl.projects.compose.fidelity import differences_on_pods
-from ctl.projects.compose.project import Project
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.fidelity import differences_on_pods
+from knarr.ctl.projects.compose.project import Project
 
 PODS, ENGINE = "pods", "engine"
 PLACES = {PODS: "on pods", ENGINE: "on the Compose engine"}

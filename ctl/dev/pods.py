@@ -8,14 +8,14 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 
-from control.client import Client, errors
-from ctl.client.context import Context
-from ctl.dev.logs import OLD_LINES, ServiceLogs
-from ctl.dev.workloads import PROJECT, REVISION
-from ctl.lib.console.streams import exec_with_files
-from ctl.lib.errors import CtlError
-from protos.k8s.core_v1_pb2 import ContainerStatus, Pod
-from protos.knarr.stream_pb2 import ContainerRef, LogRequest
+from knarr.control.client import Client, errors
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev.logs import OLD_LINES, ServiceLogs
+from knarr.ctl.dev.workloads import PROJECT, REVISION
+from knarr.ctl.lib.console.streams import exec_with_files
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s.core_v1_pb2 import ContainerStatus, Pod
+from knarr.protos.knarr.stream_pb2 import ContainerRef, LogRequest
 
 RETRY_S = 1.0
 KILL_S = 30

@@ -10,23 +10,23 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from control.api import meta
-from control.client import Client
-from ctl.client.context import Context
-from ctl.client.docker.engine import Client as Engine
-from ctl.client.urls.lookup import forwarder_report_dir
-from ctl.client.urls.published import HOST_PORTS, service_name, service_port_name
-from ctl.client.urls.reach import is_local
-from ctl.dev.workloads import PROJECT, key_of, template_of
-from ctl.lib.errors import CtlError
-from ctl.local.host.port_forwarder.plan import ANY, LOAD_BALANCERS, LOCALHOST, LOCALHOST6
-from ctl.local.host.port_forwarder.start import forwarded_ports
-from ctl.projects.compose import labels
-from ctl.projects.compose.schema import Data
+from knarr.control.api import meta
+from knarr.control.client import Client
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.docker.engine import Client as Engine
+from knarr.ctl.client.urls.lookup import forwarder_report_dir
+from knarr.ctl.client.urls.published import HOST_PORTS, service_name, service_port_name
+from knarr.ctl.client.urls.reach import is_local
+from knarr.ctl.dev.workloads import PROJECT, key_of, template_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.port_forwarder.plan import ANY, LOAD_BALANCERS, LOCALHOST, LOCALHOST6
+from knarr.ctl.local.host.port_forwarder.start import forwarded_ports
+from knarr.ctl.projects.compose import labels
+from knarr.ctl.projects.compose.schema import Data
 from knarr.linux.host_access import LOWEST_PORT, shift_port
 from knarr.linux.port_holder import find_holder, servers
-from protos.k8s.apps_v1_pb2 import Deployment
-from protos.k8s.core_v1_pb2 import Pod, PodSpec
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.core_v1_pb2 import Pod, PodSpec
 
 PROTOCOLS = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 
@@ -128,7 +128,7 @@ def _find_on_host(context: Context, port: HostPort) -> str:
         held = HostPort(port.protocol, address, server.port)
         if not held.collides(port._replace(number=number)) or str(held) in balanced:
             continue
-        if (holder := find_holder(protocol, server.address, number)) and holder.module != "proxy.worker":
+        if (holder := find_holder(protocol, server.address, number)) and holder.module != "knarr.proxy.worker":
             return _find_container(context, port._replace(number=number)) or f"{holder.name} has it: {holder.remedy}"
     return ""
 

@@ -11,24 +11,24 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field, replace
 
-from control.api import meta
-from control.client import Client, errors
-from ctl.client.context import Context
-from ctl.client.objects.explanations import explain_object
-from ctl.client.urls.listeners import is_listening
-from ctl.client.urls.lookup import object_urls
-from ctl.client.urls.published import LOCAL_SUFFIX
-from ctl.dev.objects import WEBHOOK_KINDS
-from ctl.dev.pods import Pods, workload_name
-from ctl.dev.status import ServiceStatus
-from ctl.dev.workloads import REVISION, Key, Workload, key_of
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.progress import report_detail, report_progress
-from ctl.projects.compose.schema import Data
+from knarr.control.api import meta
+from knarr.control.client import Client, errors
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.explanations import explain_object
+from knarr.ctl.client.urls.listeners import is_listening
+from knarr.ctl.client.urls.lookup import object_urls
+from knarr.ctl.client.urls.published import LOCAL_SUFFIX
+from knarr.ctl.dev.objects import WEBHOOK_KINDS
+from knarr.ctl.dev.pods import Pods, workload_name
+from knarr.ctl.dev.status import ServiceStatus
+from knarr.ctl.dev.workloads import REVISION, Key, Workload, key_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.progress import report_detail, report_progress
+from knarr.ctl.projects.compose.schema import Data
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.knarr import insight_pb2 as pb
 from knarr.rpc.blocking_client import run_blocking
-from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.core_v1_pb2 import Pod
-from protos.knarr import insight_pb2 as pb
 
 SCHEDULING_S, STARTUP_S = 5.0, 30.0
 """How long a workload without a failed container may lack pods on nodes, or be unready, before ``why`` is asked."""

@@ -12,9 +12,9 @@ import tty
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stderr, suppress
 
-from ctl.lib.console.fd_output import write_all
-from ctl.lib.console.thread_output import LineWriter
-from ctl.lib.sanitize import cell
+from knarr.ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.console.thread_output import LineWriter
+from knarr.ctl.lib.sanitize import cell
 
 DIM, RESET, ERASE_BELOW = "\x1b[2m", "\x1b[0m", "\x1b[J"
 NO_WRAP, WRAP = "\x1b[?7l", "\x1b[?7h"

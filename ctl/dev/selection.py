@@ -3,11 +3,11 @@
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from ctl.dev.application import Application
-from ctl.dev.workloads import containers_of, template_of
-from ctl.lib.errors import fail
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.schema import Data
+from knarr.ctl.dev.application import Application
+from knarr.ctl.dev.workloads import containers_of, template_of
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.schema import Data
 
 
 def select_services(application: Application, names: Collection[str]) -> Application:

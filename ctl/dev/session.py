@@ -5,27 +5,27 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from control.client import Client
-from ctl.client.context import Context
-from ctl.client.docker.engine import connect
-from ctl.client.objects.charts import Release
-from ctl.client.objects.discovery import KindDiscovery
-from ctl.dev.application import load_compose_project
-from ctl.dev.choice import Selection
-from ctl.dev.dashboard import Dashboard
-from ctl.dev.engine.resources import Resources
-from ctl.dev.engine.target import Engine
-from ctl.dev.existing import find_engine, presence_on_pods
-from ctl.dev.objects import Objects
-from ctl.dev.origin import Origin, image_owner
-from ctl.dev.placement import ENGINE, PODS, Placement, choose_placement
-from ctl.dev.startup import own_annotations, settle_files
-from ctl.dev.target import Cluster
-from ctl.dev.web_status import WebStatus
-from ctl.lib.errors import fail
-from ctl.projects.compose.progress import details_hidden, report_progress, warn
-from ctl.projects.compose.project import Project
-from ctl.projects.watch.loop import Loop
+from knarr.control.client import Client
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.docker.engine import connect
+from knarr.ctl.client.objects.charts import Release
+from knarr.ctl.client.objects.discovery import KindDiscovery
+from knarr.ctl.dev.application import load_compose_project
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.dashboard import Dashboard
+from knarr.ctl.dev.engine.resources import Resources
+from knarr.ctl.dev.engine.target import Engine
+from knarr.ctl.dev.existing import find_engine, presence_on_pods
+from knarr.ctl.dev.objects import Objects
+from knarr.ctl.dev.origin import Origin, image_owner
+from knarr.ctl.dev.placement import ENGINE, PODS, Placement, choose_placement
+from knarr.ctl.dev.startup import own_annotations, settle_files
+from knarr.ctl.dev.target import Cluster
+from knarr.ctl.dev.web_status import WebStatus
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.progress import details_hidden, report_progress, warn
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.watch.loop import Loop
 from knarr.rpc.blocking_client import run_blocking
 
 

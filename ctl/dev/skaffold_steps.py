@@ -16,27 +16,27 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from ctl.client.context import Context
-from ctl.dev.application import Application
-from ctl.dev.discovery.dockerfiles import repository
-from ctl.dev.discovery.files import peek_mapping
-from ctl.dev.pods import Pods
-from ctl.dev.selection import selects
-from ctl.dev.skaffold.config import Config
-from ctl.dev.skaffold.forwards import Forwarder
-from ctl.dev.skaffold.hooks import HostHooks
-from ctl.dev.skaffold.pipeline import Forward, Hook, Pipeline
-from ctl.dev.skaffold.sync import is_used, sync_targets
-from ctl.dev.workloads import key_of, template_of
-from ctl.lib.errors import fail
-from ctl.projects.build.inputs import Inputs, read_inputs
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.watch.extension import Extension
-from ctl.projects.watch.files import Change
-from ctl.projects.watch.images import inspect_image
-from ctl.projects.watch.loop import Loop
-from ctl.projects.watch.rules import Rule
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev.application import Application
+from knarr.ctl.dev.discovery.dockerfiles import repository
+from knarr.ctl.dev.discovery.files import peek_mapping
+from knarr.ctl.dev.pods import Pods
+from knarr.ctl.dev.selection import selects
+from knarr.ctl.dev.skaffold.config import Config
+from knarr.ctl.dev.skaffold.forwards import Forwarder
+from knarr.ctl.dev.skaffold.hooks import HostHooks
+from knarr.ctl.dev.skaffold.pipeline import Forward, Hook, Pipeline
+from knarr.ctl.dev.skaffold.sync import is_used, sync_targets
+from knarr.ctl.dev.workloads import key_of, template_of
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.build.inputs import Inputs, read_inputs
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.watch.extension import Extension
+from knarr.ctl.projects.watch.files import Change
+from knarr.ctl.projects.watch.images import inspect_image
+from knarr.ctl.projects.watch.loop import Loop
+from knarr.ctl.projects.watch.rules import Rule
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 _EMPTY = Pipeline(Config({}), {}, [], [])
 _OVERRIDES = ("HELM_KUBE", "KUBERNETES_MASTER", "DOCKER_TLS", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER")

@@ -10,10 +10,10 @@ import posixpath
 import tempfile
 from pathlib import Path
 
-from ctl.client.context import Context
-from ctl.lib.console.thread_output import redirect_thread_stdout
-from ctl.projects.compose.build import run_build
-from ctl.projects.watch.overlay import Entries, archive, copied
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.thread_output import redirect_thread_stdout
+from knarr.ctl.projects.compose.build import run_build
+from knarr.ctl.projects.watch.overlay import Entries, archive, copied
 
 
 def build_snapshot(context: Context, base: str, user: str, entries: Entries, tag: str) -> None:

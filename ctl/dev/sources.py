@@ -6,17 +6,17 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from ctl.client.objects.charts import CHART_FILE, Release, is_chart
-from ctl.client.objects.manifests import HEAD_BYTES, Kustomization, has_objects, manifest_paths, read_manifests
-from ctl.dev.charts import read_releases
-from ctl.dev.discovery.candidates import format_commands
-from ctl.dev.discovery.files import is_manifest, is_other_configuration
-from ctl.lib.console.text_files import SUFFIXES
-from ctl.lib.errors import fail
-from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
-from ctl.projects.compose.progress import warn
-from ctl.projects.compose.schema import Data
-from ctl.projects.watch.rules import FILES_WITH_OBJECTS
+from knarr.ctl.client.objects.charts import CHART_FILE, Release, is_chart
+from knarr.ctl.client.objects.manifests import HEAD_BYTES, Kustomization, has_objects, manifest_paths, read_manifests
+from knarr.ctl.dev.charts import read_releases
+from knarr.ctl.dev.discovery.candidates import format_commands
+from knarr.ctl.dev.discovery.files import is_manifest, is_other_configuration
+from knarr.ctl.lib.console.text_files import SUFFIXES
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.watch.rules import FILES_WITH_OBJECTS
 
 MANIFEST_DIRECTORIES = ("k8s", "kubernetes", "manifests", "deploy")
 CHART_DIRECTORIES = ("chart", "charts", "helm", *MANIFEST_DIRECTORIES)

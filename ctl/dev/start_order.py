@@ -9,12 +9,12 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from graphlib import TopologicalSorter
 
-from control.api import meta
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.model import Service
-from ctl.projects.compose.project import Project
+from knarr.control.api import meta
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.project import Project
 from knarr.formats.units import duration_s
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 HOLD_FIELDS = {"Deployment": "paused", "Job": "suspend"}
 HEALTHY, COMPLETED = "service_healthy", "service_completed_successfully"

@@ -12,18 +12,18 @@ from dataclasses import replace
 from os.path import relpath
 from pathlib import Path
 
-from control.api.kinds import by_kind
-from control.client import Client, errors
-from ctl.client.objects.charts import Release
-from ctl.client.objects.manifests import Kustomization
-from ctl.dev.application import Application, load_application
-from ctl.dev.choice import Choice, Selection, choose_files, tilt_notes
-from ctl.dev.skaffold.config import load_config
-from ctl.dev.skaffold.schema import UnsupportedError
-from ctl.dev.workloads import PROJECT, SKAFFOLD, Key, key_of
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.progress import report_progress, warn
-from ctl.projects.compose.schema import Data
+from knarr.control.api.kinds import by_kind
+from knarr.control.client import Client, errors
+from knarr.ctl.client.objects.charts import Release
+from knarr.ctl.client.objects.manifests import Kustomization
+from knarr.ctl.dev.application import Application, load_application
+from knarr.ctl.dev.choice import Choice, Selection, choose_files, tilt_notes
+from knarr.ctl.dev.skaffold.config import load_config
+from knarr.ctl.dev.skaffold.schema import UnsupportedError
+from knarr.ctl.dev.workloads import PROJECT, SKAFFOLD, Key, key_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.progress import report_progress, warn
+from knarr.ctl.projects.compose.schema import Data
 from knarr.rpc.blocking_client import run_blocking
 
 

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
-from ctl.dev.workloads import Key
-from ctl.lib.printing.table import render
-from ctl.projects.watch.builder import Build
-from ctl.projects.watch.loop import Delay
+from knarr.ctl.dev.workloads import Key
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.projects.watch.builder import Build
+from knarr.ctl.projects.watch.loop import Delay
 
 VERSION = 1
 ERROR_CHARACTERS_MAX = 4000

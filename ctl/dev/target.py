@@ -16,24 +16,24 @@ from itertools import filterfalse
 from pathlib import Path
 from typing import NamedTuple
 
-from control.client import Client, errors
-from control.insight.progress import WAITING
-from ctl.client.context import Context
-from ctl.client.objects.charts import Release, hook_events
-from ctl.client.objects.discovery import KindDiscovery
-from ctl.dev.application import Application, assign_namespaces, load_application
-from ctl.dev.choice import Selection
-from ctl.dev.compose import WAITING_FOR_BUILD, ComposeDeployment
-from ctl.dev.helm.releases import Progress, Releases
-from ctl.dev.objects import WEBHOOK_KINDS, Objects
-from ctl.dev.origin import image_owner
-from ctl.dev.pods import Pods
-from ctl.dev.report import Reporter
-from ctl.dev.selection import providers, select_services, selects
-from ctl.dev.skaffold_steps import SkaffoldSteps
-from ctl.dev.snapshot import build_snapshot
-from ctl.dev.status import ServiceStatus
-from ctl.dev.workloads import (
+from knarr.control.client import Client, errors
+from knarr.control.insight.progress import WAITING
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.charts import Release, hook_events
+from knarr.ctl.client.objects.discovery import KindDiscovery
+from knarr.ctl.dev.application import Application, assign_namespaces, load_application
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.compose import WAITING_FOR_BUILD, ComposeDeployment
+from knarr.ctl.dev.helm.releases import Progress, Releases
+from knarr.ctl.dev.objects import WEBHOOK_KINDS, Objects
+from knarr.ctl.dev.origin import image_owner
+from knarr.ctl.dev.pods import Pods
+from knarr.ctl.dev.report import Reporter
+from knarr.ctl.dev.selection import providers, select_services, selects
+from knarr.ctl.dev.skaffold_steps import SkaffoldSteps
+from knarr.ctl.dev.snapshot import build_snapshot
+from knarr.ctl.dev.status import ServiceStatus
+from knarr.ctl.dev.workloads import (
     SKAFFOLD,
     Slot,
     Version,
@@ -45,18 +45,18 @@ from ctl.dev.workloads import (
     prepare,
     template_of,
 )
-from ctl.projects.compose.build_order import full_name
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.model import Hook
-from ctl.projects.compose.progress import report_progress, warn
-from ctl.projects.compose.project import Project
-from ctl.projects.compose.schema import Data
-from ctl.projects.watch.images import draft_name
-from ctl.projects.watch.loop import Loop, NeedsRebuild, Overlays
-from ctl.projects.watch.overlay import Entries, Entry, Overlay, archive, copied, removal_commands
-from ctl.projects.watch.rules import has_sync_rules, is_below
+from knarr.ctl.projects.compose.build_order import full_name
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.model import Hook
+from knarr.ctl.projects.compose.progress import report_progress, warn
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.watch.images import draft_name
+from knarr.ctl.projects.watch.loop import Loop, NeedsRebuild, Overlays
+from knarr.ctl.projects.watch.overlay import Entries, Entry, Overlay, archive, copied, removal_commands
+from knarr.ctl.projects.watch.rules import has_sync_rules, is_below
+from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import run_blocking
-from protos.k8s.core_v1_pb2 import Pod
 
 UNPACK = ("tar", "-x", "-f", "-", "-C", "/")
 

@@ -6,15 +6,15 @@ as it is until it changes for another reason. So does a Job, which would run aga
 
 from collections.abc import Mapping, Sequence
 
-from control.api.pods.annotations import FILL_VOLUMES
-from ctl.dev import continuity
-from ctl.dev.image_configs import ImageConfigs
-from ctl.dev.workloads import REVISION, Version, Workload, key_of, template_of
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.local import lost_data_note
-from ctl.projects.compose.progress import warn
-from ctl.projects.compose.project import Project, replicas_of
-from ctl.projects.compose.schema import Data
+from knarr.control.api.pods.annotations import FILL_VOLUMES
+from knarr.ctl.dev import continuity
+from knarr.ctl.dev.image_configs import ImageConfigs
+from knarr.ctl.dev.workloads import REVISION, Version, Workload, key_of, template_of
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.local import lost_data_note
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.compose.project import Project, replicas_of
+from knarr.ctl.projects.compose.schema import Data
 
 
 class ServiceVolumes:

@@ -7,9 +7,9 @@ builds. Both send patches, so neither overwrites the other's keys.
 import time
 from contextlib import suppress
 
-from control.client import Client, errors
+from knarr.control.client import Client, errors
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 from knarr.rpc.blocking_client import run_blocking
-from protos.k8s.core_v1_pb2 import ConfigMap
 
 STATUS_LABEL = "knarr.dev/dev-status"
 REBUILD = "rebuild"

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from control.api.codec import DecodeError, from_json
-from ctl.projects.compose.schema import Data
+from knarr.control.api.codec import DecodeError, from_json
+from knarr.ctl.projects.compose.schema import Data
 
 PROJECT = "knarr.dev/project"
 """The label of the objects that ``ctl dev`` has created, and of the pods that it follows."""

@@ -8,8 +8,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.lib.directories import user_cache
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.errors import CtlError
 from knarr.storage.files import replace_file
 
 HEADER = "#!/bin/sh\n# Written by 'ctl envtest'.\n"
@@ -19,12 +19,12 @@ FAR_FUTURE_S = 2**31 - 1
 
 ETCD = """\
 if [ "$1" = --help ]; then  # envtest looks for this flag before each start
-    echo "knarr's store. 'python -m raftstore --help' lists all its flags."
+    echo "knarr's store. 'python -m knarr.raftstore --help' lists all its flags."
     echo "  --unsafe-no-fsync  do not wait for the disk"
     exit
 fi
 export SSL_CERT_FILE=/dev/null  # the store trusts only the CAs of its flags, and loading others delays its start
-exec {python} raftstore "$@"
+exec {python} knarr.raftstore "$@"
 """
 
 
@@ -44,9 +44,9 @@ def write_assets(directory: Path, report: Path | None = None) -> Path:
     export = f"export _KNARR_ENVTEST_REPORT={shlex.quote(str(report))}\n" if report else ""
     scripts = {
         "etcd": ETCD.format(python=python),
-        "kube-apiserver": f'{export}exec {python} control.envtest "$@"\n',
-        "kubectl": f'exec {shlex.quote(kubectl) if kubectl else f"{python} ctl"} "$@"\n',
-        SETUP: f'exec {python} ctl.envtest.setup_envtest {quoted} "$@"\n',
+        "kube-apiserver": f'{export}exec {python} knarr.control.envtest "$@"\n',
+        "kubectl": f'exec {shlex.quote(kubectl) if kubectl else f"{python} knarr.ctl"} "$@"\n',
+        SETUP: f'exec {python} knarr.ctl.envtest.setup_envtest {quoted} "$@"\n',
     }
     try:
         for path in (directory / name for name in scripts):

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from ctl.client.context import Context
-from ctl.envtest.assets import default_directory, write_assets
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.envtest.assets import default_directory, write_assets
+from knarr.ctl.lib.parsing import cli
 
 
 @cli.command()

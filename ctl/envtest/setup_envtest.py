@@ -1,4 +1,4 @@
-"""``setup-envtest`` with one installed version, which is knarr: ``python -m ctl.envtest.setup_envtest DIR ARG...``.
+"""``setup-envtest`` with knarr as its only version: ``python -m knarr.ctl.envtest.setup_envtest DIR ARG...``.
 
 Its command line, output and exit codes are those of controller-runtime's tool. But it never downloads, and ``use``
 selects knarr whichever version is requested, with a warning.
@@ -11,8 +11,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from ctl.envtest.assets import is_ours
-from ctl.lib.parsing.parser import BOOLEANS
+from knarr.ctl.envtest.assets import is_ours
+from knarr.ctl.lib.parsing.parser import BOOLEANS
 from knarr.installation.release import KUBERNETES_MINOR, release
 from knarr.linux.architecture import architecture
 

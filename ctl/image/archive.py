@@ -6,18 +6,18 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cri_runtime.build.context.ignore import Ignore
-from cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
-from ctl.client.images.client import pb
-from ctl.client.images.command import image_command
-from ctl.lib.console.spinner import spinner
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.projects.build.output import write_layout, write_stream
 from knarr.containers.image_names import familiar
+from knarr.cri_runtime.build.context.ignore import Ignore
+from knarr.cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.client.images.command import image_command
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.build.output import write_layout, write_stream
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 
 @image_command("save", short_help="Write images to an archive.")

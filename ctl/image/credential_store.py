@@ -6,7 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ctl.client.images.credentials import (
+from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, encode_auth
+from knarr.ctl.client.images.credentials import (
     Login,
     helper_for,
     login_files,
@@ -15,8 +16,7 @@ from ctl.client.images.credentials import (
     registry_scope,
     run_helper,
 )
-from ctl.lib.errors import CtlError
-from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, encode_auth
+from knarr.ctl.lib.errors import CtlError
 from knarr.storage.files import replacing
 
 

@@ -3,15 +3,15 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from cri_runtime.images import docker_format
-from cri_runtime.images.errors import ImageInputError
-from ctl.client.images.client import pb
-from ctl.lib.errors import fail
-from ctl.lib.parsing.durations import parse_since
+from knarr.cri_runtime.images import docker_format
+from knarr.cri_runtime.images.errors import ImageInputError
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing.durations import parse_since
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2 import Image
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2 import Image
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 KEYS = ("dangling", "reference", "label", "label!", "before", "since", "until")
 

@@ -1,26 +1,26 @@
 """The ``image`` group: the table of its commands."""
 
-from ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing import cli
 
 image = cli.Group(
     "Build, tag, push, pull and inspect images on this node's runtime, with docker's commands.",
     {
-        "build": "ctl.projects.build.commands:build",
-        "from-host": "ctl.projects.build.commands:from_host",
-        "history": "ctl.image.listing:history",
-        "import": "ctl.image.rootfs:import_",
-        "inspect": "ctl.image.listing:inspect",
-        "load": "ctl.image.archive:load",
-        "login": "ctl.image.login:login",
-        "logout": "ctl.image.login:logout",
-        "ls": "ctl.image.listing:ls",
-        "prune": "ctl.image.tags:prune",
-        "pull": "ctl.image.transfer:pull",
-        "push": "ctl.image.transfer:push",
-        "referrers": "ctl.image.transfer:referrers",
-        "rm": "ctl.image.tags:rm",
-        "save": "ctl.image.archive:save",
-        "tag": "ctl.image.tags:tag",
+        "build": "knarr.ctl.projects.build.commands:build",
+        "from-host": "knarr.ctl.projects.build.commands:from_host",
+        "history": "knarr.ctl.image.listing:history",
+        "import": "knarr.ctl.image.rootfs:import_",
+        "inspect": "knarr.ctl.image.listing:inspect",
+        "load": "knarr.ctl.image.archive:load",
+        "login": "knarr.ctl.image.login:login",
+        "logout": "knarr.ctl.image.login:logout",
+        "ls": "knarr.ctl.image.listing:ls",
+        "prune": "knarr.ctl.image.tags:prune",
+        "pull": "knarr.ctl.image.transfer:pull",
+        "push": "knarr.ctl.image.transfer:push",
+        "referrers": "knarr.ctl.image.transfer:referrers",
+        "rm": "knarr.ctl.image.tags:rm",
+        "save": "knarr.ctl.image.archive:save",
+        "tag": "knarr.ctl.image.tags:tag",
     },
     {"list": "ls", "remove": "rm"},
 )

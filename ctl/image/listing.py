@@ -5,21 +5,21 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from ctl.client.images.client import pb
-from ctl.client.images.command import image_command
-from ctl.client.images.docker_config import preference
-from ctl.image.group import filter_option
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
-from ctl.lib.printing import zero_values
-from ctl.lib.printing.docker_format import format_rows
-from ctl.lib.printing.formatting import human_size
 from knarr.containers.image_names import familiar
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.docker_config import preference
+from knarr.ctl.image.group import filter_option
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.lib.printing import zero_values
+from knarr.ctl.lib.printing.docker_format import format_rows
+from knarr.ctl.lib.printing.formatting import human_size
 from knarr.formats.units import human_duration
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2 import HistoryEntry, Image
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2 import HistoryEntry, Image
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 _NONE = "<none>"
 _CREATED_BY_CHARACTERS = 45
@@ -64,7 +64,7 @@ async def ls(
         reference, filters = "", (f"reference={reference}", *filters)
     found = list((await images.List(pb.ListRequest(reference=reference))).images)
     if filters:
-        from ctl.image.filters import filter_images
+        from knarr.ctl.image.filters import filter_images
 
         found = await filter_images(images, found, filters)
     if artifacts:
@@ -135,7 +135,7 @@ async def inspect(
 def _document(response: pb.InspectResponse) -> dict[str, Any]:
     if response.image.artifact_type:
         return _artifact_document(response)
-    from cri_runtime.images.docker_format import document_of
+    from knarr.cri_runtime.images.docker_format import document_of
 
     document = document_of(response)
     config = {**zero_values.IMAGE_CONFIG, **document["Config"]}

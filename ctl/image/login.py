@@ -3,16 +3,16 @@
 import sys
 from typing import TYPE_CHECKING
 
-from ctl.client.images.client import pb
-from ctl.client.images.command import image_command
-from ctl.client.images.credentials import Login, find_login, registry_scope
-from ctl.image.credential_store import remove_login, store_login
-from ctl.lib.console.text_files import read_stdin
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.credentials import Login, find_login, registry_scope
+from knarr.ctl.image.credential_store import remove_login, store_login
+from knarr.ctl.lib.console.text_files import read_stdin
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 
 @image_command("login", short_help="Log in to a registry.")

@@ -5,17 +5,17 @@ from contextlib import ExitStack
 from itertools import chain
 from typing import IO, TYPE_CHECKING
 
-from cri_runtime.build.context import remote
-from ctl.client.docker.changes import changes_option
-from ctl.client.images.client import pb
-from ctl.client.images.command import image_command
-from ctl.client.images.docker_config import PLATFORM
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
 from knarr.containers.image_replication import CHUNK_BYTES
+from knarr.cri_runtime.build.context import remote
+from knarr.ctl.client.docker.changes import changes_option
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.docker_config import PLATFORM
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 
 @image_command("import", short_help="Create an image from a tar archive.")

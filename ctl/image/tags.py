@@ -2,18 +2,18 @@
 
 from typing import TYPE_CHECKING
 
-from ctl.client.images.client import pb
-from ctl.client.images.command import image_command
-from ctl.client.images.docker_config import with_prune_filters
-from ctl.image.group import filter_option
-from ctl.lib.errors import Failure
-from ctl.lib.parsing import cli
-from ctl.lib.printing.formatting import human_size
 from knarr.containers.image_names import familiar
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.docker_config import with_prune_filters
+from knarr.ctl.image.group import filter_option
+from knarr.ctl.lib.errors import Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.formatting import human_size
 from knarr.rpc.blocking_client import CallFailed
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 _PRUNE_WARNING = "WARNING! This will remove all {}.\nAre you sure you want to continue?"
 
@@ -75,7 +75,7 @@ async def prune(
         click.confirm(_PRUNE_WARNING.format(what), abort=True, err=True)
     selected = []
     if filters:
-        from ctl.image.filters import filter_images
+        from knarr.ctl.image.filters import filter_images
 
         selected = [
             image.id for image in await filter_images(images, (await images.List(pb.ListRequest())).images, filters)

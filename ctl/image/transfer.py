@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from ctl.client.images.client import pb
-from ctl.client.images.command import image_command
-from ctl.client.images.credentials import find_login
-from ctl.client.images.docker_config import PLATFORM
-from ctl.lib.console.progress import Transfer
-from ctl.lib.errors import fail
-from ctl.lib.parsing import cli
 from knarr.containers.image_names import familiar, split_name
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.credentials import find_login
+from knarr.ctl.client.images.docker_config import PLATFORM
+from knarr.ctl.lib.console.progress import Transfer
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import AsyncIterable
     from typing import Any
 
-    from protos.knarr.images_pb2 import Auth, Referrer
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2 import Auth, Referrer
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 _credentials = cli.option(
     "--creds", default="", metavar="USER[:PASSWORD]", help="Log in to the registry; asks for a missing password."
@@ -132,8 +132,8 @@ async def referrers(
     """List the referrers of an image or artifact: signatures, SBOMs, attestations."""
     import json
 
-    from ctl.lib.printing.formatting import human_size
-    from ctl.lib.printing.table import render
+    from knarr.ctl.lib.printing.formatting import human_size
+    from knarr.ctl.lib.printing.table import render
 
     auth = auth_for(name, creds) if remote else None
     request = pb.ReferrersRequest(image=name, artifact_type=artifact_type, remote=remote, auth=auth)

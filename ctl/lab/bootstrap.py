@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from ctl.lab.lab import Lab
-from ctl.lab.machine import Machine
-from ctl.local.state.errors import LocalClusterError
+from knarr.ctl.lab.lab import Lab
+from knarr.ctl.lab.machine import Machine
+from knarr.ctl.local.state.errors import LocalClusterError
 
 LAN_FIRST, LAN_BITS = 240, 28
 """The addresses of the link that services of type LoadBalancer get."""

@@ -4,7 +4,7 @@
 networks, runs alongside other clusters, and leaves nothing behind.
 
 ``with Cluster(machines=3) as cluster: cluster.kill("a")``: the same on several machines, which can be cut off from each
-other, killed and paused (``ctl.lab``).
+other, killed and paused (``knarr.ctl.lab``).
 """
 
 import json
@@ -16,21 +16,21 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from ctl.client.context import environment_for
-from ctl.lib.errors import CtlError, explain
-from ctl.local.host.clients import client_of
-from ctl.local.host.port_offset import free_offset, release_offset
-from ctl.local.host.ports import PORT_OFFSETS
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
-from ctl.local.upstream.download import resolve_programs
+from knarr.ctl.client.context import environment_for
+from knarr.ctl.lib.errors import CtlError, explain
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.host.port_offset import free_offset, release_offset
+from knarr.ctl.local.host.ports import PORT_OFFSETS
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.upstream.download import resolve_programs
 from knarr.installation import portable
 
 if TYPE_CHECKING:
-    from control.client import Client
-    from ctl.lab.lab import Lab
-    from ctl.lab.machine import Machine
+    from knarr.control.client import Client
+    from knarr.ctl.lab.lab import Lab
+    from knarr.ctl.lab.machine import Machine
 
 SHIFTS = PORT_OFFSETS  # a released name
 OFFSETS = PORT_OFFSETS[37:]
@@ -79,7 +79,7 @@ class Cluster:
         self._is_temporary = state_dir is None
         self._lab: Lab | None = None
         if machines:
-            from ctl.lab import lab  # imported late, so that single-host clusters work even with shadowed packages
+            from knarr.ctl.lab import lab
 
             self._lab = lab.Lab(self.state_dir)
         self.layout = Layout(self.state_dir / "a" / "state" if machines else self.state_dir)
@@ -103,7 +103,7 @@ class Cluster:
     def up(self) -> str:
         """Start the components that are stopped, like ``ctl up``, and machines that are off."""
         if self._lab:
-            from ctl.lab import bootstrap
+            from knarr.ctl.lab import bootstrap
 
             lines: list[str] = []
             self._lab.start(self.machines)
@@ -146,7 +146,7 @@ class Cluster:
         if self._lab or machine:
             return self._pick_machine(machine).run("ctl", *words, stdin=stdin, timeout=timeout_s)
         return subprocess.run(
-            [sys.executable, "-P", "-m", "ctl", *words],
+            [sys.executable, "-P", "-m", "knarr.ctl", *words],
             env=environment_for(self.state_dir),
             input=stdin,
             stdin=subprocess.DEVNULL if stdin is None else None,
@@ -174,7 +174,7 @@ class Cluster:
         Raises CtlError if the program has imported another package named ``control`` or ``protos``.
         """
         try:
-            from control.client import Client
+            from knarr.control.client import Client
         except ImportError as err:
             raise CtlError((explain(err) or str(err)).removeprefix("error: ")) from err
 
@@ -217,7 +217,7 @@ class Cluster:
 
     def start(self, *machines: str) -> None:
         """Start machines that were killed, and their cluster components."""
-        from ctl.lab.bootstrap import start
+        from knarr.ctl.lab.bootstrap import start
 
         for machine in machines:
             self._required_lab.revive(machine)

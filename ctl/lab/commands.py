@@ -10,17 +10,17 @@ from datetime import datetime
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from control.insight.formatting import count
-from ctl.client.context import Context
-from ctl.lab import bootstrap, timeline
-from ctl.lab.lab import Lab
-from ctl.lab.machine import Machine
-from ctl.lib.console.spinner import spinner
-from ctl.lib.parsing import cli
-from ctl.lib.printing.table import render
-from ctl.local.host.rootless.namespaces import inside
-from ctl.local.state.errors import LocalClusterError, NotRoot
-from ctl.local.state.layout import Layout
+from knarr.control.insight.formatting import count
+from knarr.ctl.client.context import Context
+from knarr.ctl.lab import bootstrap, timeline
+from knarr.ctl.lab.lab import Lab
+from knarr.ctl.lab.machine import Machine
+from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.state.errors import LocalClusterError, NotRoot
+from knarr.ctl.local.state.layout import Layout
 from knarr.streams.pump import pump
 
 

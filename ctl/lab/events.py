@@ -1,4 +1,4 @@
-"""Publishes a lab's timeline as events: ``python -m ctl.lab.events LAB``, run in one of the lab's machines.
+"""Publishes a lab's timeline as events: ``python -m knarr.ctl.lab.events LAB``, run in one of the lab's machines.
 
 Each entry becomes an event of the machine's node, so that ``ctl get events`` shows it next to its consequences.
 """
@@ -13,13 +13,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.lab import timeline
-from ctl.lab.machine import Machine
-from ctl.lab.switch import Cut
-from ctl.lab.timeline import Entry
+from knarr.ctl.lab import timeline
+from knarr.ctl.lab.machine import Machine
+from knarr.ctl.lab.switch import Cut
+from knarr.ctl.lab.timeline import Entry
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 DEADLINE_S = 120.0
 """How long to retry. A cluster without quorum accepts no events; the next publisher sends the remaining ones."""
@@ -50,8 +50,8 @@ def best_connected(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
 
 async def publish_events(directory: Path, state_dir: Path) -> None:
     """Create the events that the cluster does not have yet."""
-    from control.client import errors
-    from ctl.client.context import Context
+    from knarr.control.client import errors
+    from knarr.ctl.client.context import Context
 
     marker = directory / "told"
     deadline = time.monotonic() + DEADLINE_S
@@ -72,7 +72,7 @@ async def publish_events(directory: Path, state_dir: Path) -> None:
 
 def event_of(entry: Entry) -> "core.Event":
     """The event for an entry. Pure."""
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
     kind = "Warning" if entry.what in timeline.WARNING_REASONS else "Normal"
     event = core.Event(type=kind, reason=entry.what, message=entry.message, count=1, reportingComponent="lab")

@@ -18,18 +18,18 @@ from shutil import which
 
 from pyroute2 import IPRoute
 
-from control.insight.formatting import join_names
-from ctl.lab import events, switch, timeline
-from ctl.lab.machine import Machine, boot
-from ctl.lab.switch import Cut
-from ctl.lab.timeline import Entry
-from ctl.lib.directories import remove_tree
-from ctl.local.host import cleanup
-from ctl.local.host.processes import Process
-from ctl.local.state.errors import Leftovers, LocalClusterError, NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import claim_network
-from ctl.local.state.settings import read_settings
+from knarr.control.insight.formatting import join_names
+from knarr.ctl.lab import events, switch, timeline
+from knarr.ctl.lab.machine import Machine, boot
+from knarr.ctl.lab.switch import Cut
+from knarr.ctl.lab.timeline import Entry
+from knarr.ctl.lib.directories import remove_tree
+from knarr.ctl.local.host import cleanup
+from knarr.ctl.local.host.processes import Process
+from knarr.ctl.local.state.errors import Leftovers, LocalClusterError, NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import claim_network
+from knarr.ctl.local.state.settings import read_settings
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
 

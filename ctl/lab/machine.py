@@ -15,14 +15,14 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from ctl.client.context import RUNTIME_CHOICES
-from ctl.local.host import cleanup
-from ctl.local.host.processes import Process, identify
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
-from ctl.local.state.reservations import TABLE
-from ctl.local.state.settings import read_settings
+from knarr.ctl.client.context import RUNTIME_CHOICES
+from knarr.ctl.local.host import cleanup
+from knarr.ctl.local.host.processes import Process, identify
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.reservations import TABLE
+from knarr.ctl.local.state.settings import read_settings
 from knarr.linux import compat, netns, procfs
 
 BOOT = """
@@ -39,7 +39,7 @@ while :; do sleep 1000000 & wait; done
 """
 """The machine's init process. While it waits for its own child, the shell also reaps orphans.
 
-Only this machine's clusters are in its table of networks (``ctl.local.state.reservations``).
+Only this machine's clusters are in its table of networks (``knarr.ctl.local.state.reservations``).
 """
 LAUNCH = '"$@" & echo $!'
 """Starts the machine as an orphan, so that the caller does not have to reap it."""

@@ -5,8 +5,8 @@ from collections.abc import Collection
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Interface
 
-from cri_runtime.linux import links
-from ctl.lab.machine import Machine
+from knarr.cri_runtime.linux import links
+from knarr.ctl.lab.machine import Machine
 from knarr.linux import nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 

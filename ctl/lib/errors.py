@@ -3,7 +3,6 @@
 API server error             Error from server (NotFound): ...        1
 API server unreachable       The connection to the server ...         1
 CtlError and ValueErrors     error: ...                               1, or the error's own code
-a shadowing package          error: knarr has a package ...           1
 stale generated code         error: the files in ... are newer ...    1
 a command's own exit code    (nothing)                                that code
 """
@@ -12,7 +11,7 @@ from __future__ import annotations
 
 import sys
 
-from ctl.lib.sanitize import printable
+from knarr.ctl.lib.sanitize import printable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -58,7 +57,7 @@ def unreachable(endpoint: str, details: str | None) -> str:
     if endpoint.startswith("unix:") and not path.exists():
         details = f"{path} does not exist"
     elif endpoint.startswith("unix:") and not os.access(path, os.W_OK):
-        from ctl.lib.sudo import with_sudo
+        from knarr.ctl.lib.sudo import with_sudo
 
         return f"permission denied for {path}: run it with sudo, as {with_sudo(['...'])}"
     return (
@@ -123,39 +122,28 @@ def _is(err: BaseException, module: str, name: str) -> bool:
 
 def explain(err: BaseException) -> str | None:
     """The text for ``err``; None when it is not a failure that a user can act on."""
-    if isinstance(err, CtlError) or _is(err, "cri_runtime.build.errors", "BuildError"):
+    if isinstance(err, CtlError) or _is(err, "knarr.cri_runtime.build.errors", "BuildError"):
         return f"error: {err}"
-    for rule in (_from_import, _from_server, _from_grpc, _from_system, _from_old_code):
+    for rule in (_from_server, _from_grpc, _from_system, _from_old_code):
         if (text := rule(err)) is not None:
             return text
     return None
-
-
-def _from_import(err: BaseException) -> str | None:
-    """Another package may shadow one of knarr's, so run the module that diagnoses this by its path."""
-    if not isinstance(err, ImportError):
-        return None
-    from pathlib import Path
-    from runpy import run_path
-
-    explanation = run_path(str(Path(__file__).parents[2] / "knarr/installation/shadowing.py"))["explanation"]()
-    return f"error: {explanation}" if explanation else None
 
 
 def _from_old_code(err: BaseException) -> str | None:
     """An error that looks like a bug may come from generated code that is older than the rest."""
     if not isinstance(err, Exception):
         return None
-    from knarr.installation.shadowing import stale_code_error
+    from knarr.installation.stale_code import stale_code_error
 
     explanation = stale_code_error()
     return f"error: {explanation} ({type(err).__name__}: {err})" if explanation else None
 
 
 def _from_server(err: BaseException) -> str | None:
-    if "control.api.errors" not in sys.modules:
+    if "knarr.control.api.errors" not in sys.modules:
         return None
-    from control.api import errors
+    from knarr.control.api import errors
 
     if isinstance(err, errors.Unavailable) and "run the command again" not in str(err):  # else it has its remedy
         remedy = "'ctl status' shows what is running, and 'ctl up' starts what is missing."
@@ -164,10 +152,10 @@ def _from_server(err: BaseException) -> str | None:
         elif "://" in str(err):
             remedy = "Check the cluster's address in kubectl's config, and the network."
         return f"Unable to connect to the server: {err}\n{remedy}"
-    if _is(err, "control.client.http.login", "LoginFailed"):
+    if _is(err, "knarr.control.client.http.login", "LoginFailed"):
         return f"error: {err}"
     if isinstance(err, errors.ApiError):
-        from control.commands.messages import format_api_error
+        from knarr.control.commands.messages import format_api_error
 
         return format_api_error(err)
     return None
@@ -191,14 +179,14 @@ def _from_system(err: BaseException) -> str | None:
     """OSErrors, and the ValueErrors and LookupErrors with which knarr's packages reject a selector, a manifest or a
     kind."""
     if isinstance(err, PermissionError) and err.filename:
-        from ctl.lib.sudo import with_sudo
+        from knarr.ctl.lib.sudo import with_sudo
 
         return f"error: permission denied for {err.filename}: run it with sudo, as {with_sudo(['...'])}"
     if isinstance(err, UnicodeError):  # without the text itself, which may be a secret
         return "error: not UTF-8 text: check the encoding of the arguments and of the input files"
     if isinstance(err, OSError):
         return f"error: {err.filename}: {err.strerror}" if err.filename and err.strerror else f"error: {err}"
-    validating_modules = ("control.api", "control.client.config", "raftstore.errors")
+    validating_modules = ("knarr.control.api", "knarr.control.client.config", "knarr.raftstore.errors")
     if isinstance(err, (ValueError, LookupError)) and type(err).__module__.startswith(validating_modules):
         return f"error: {err}"
     return None

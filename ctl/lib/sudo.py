@@ -32,7 +32,7 @@ def with_sudo(words: Sequence[str]) -> str:
 
     program = [shutil.which(sys.argv[0]) or sys.argv[0]]
     if program[0].endswith("__main__.py") or not os.access(program[0], os.X_OK):
-        program = [sys.executable, "-m", "ctl"]
+        program = [sys.executable, "-m", "knarr.ctl"]
     variables = [f"{name}={os.environ[name]}" for name in PRESERVED_VARIABLES if os.environ.get(name)]
     return shlex.join(["sudo", *variables, str(Path(program[0]).absolute()), *program[1:], *words])
 

@@ -4,14 +4,14 @@ import json
 from urllib.error import URLError
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
-from ctl.local.host.clients import store_tls
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.metrics.targets import scrape_config, targets
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.local.host.clients import store_tls
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.metrics.targets import scrape_config, targets
 
 TIMEOUT_S = 10.0
 
@@ -28,7 +28,7 @@ def metrics(
         refuse_with("a component", {"--prometheus": prometheus, "--grafana": grafana})
     if grafana:
         refuse_with("--grafana", {"--prometheus": prometheus})
-        from ctl.metrics.dashboard import dashboard
+        from knarr.ctl.metrics.dashboard import dashboard
 
         return cli.echo(json.dumps(dashboard(), indent=2))
     layout = context.layout

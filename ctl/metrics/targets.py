@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ctl.lib.printing.yamltext import dump
-from ctl.local.state.components import Component, Probe
+from knarr.ctl.lib.printing.yamltext import dump
+from knarr.ctl.local.state.components import Component, Probe
 from knarr.rpc.tls import TLS
 
 KUBELET, RUNTIME = "kubelet", "cri_runtime"

@@ -1,12 +1,12 @@
-"""Start the supervisor: ``python -I -S ctl/supervisor/__main__.py RUN LOG``. ``site`` would take a fifth of its
+"""Start the supervisor: ``python -I -S knarr/ctl/supervisor/__main__.py RUN LOG``. ``site`` would take a fifth of its
 memory."""
 
 import os
 import sys
 
 if __name__ == "__main__":
-    root = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))  # noqa: PTH100, PTH120
+    root = os.path.abspath(f"{__file__}/../../../..")  # noqa: PTH100
     sys.path.append(root)
-    from ctl.supervisor.loop import main
+    from knarr.ctl.supervisor.loop import main
 
     main(*sys.argv[1:])

@@ -11,7 +11,7 @@ from knarr.linux import compat, procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from ctl.supervisor.spec import ComponentSpec
+    from knarr.ctl.supervisor.spec import ComponentSpec
 
 TAIL_BYTES = 4096
 LINE_CHARS_MAX = 160
@@ -41,7 +41,7 @@ def spawn(part: ComponentSpec) -> int:
 
 
 def write_pid(path: str, pid: int) -> None:
-    """Record a running process in the format that ``ctl.local.host.processes`` reads."""
+    """Record a running process in the format that ``knarr.ctl.local.host.processes`` reads."""
     with open(f"{path}.new", "w") as file:  # noqa: PTH123 - pathlib would double what this process imports
         file.write(json.dumps({"pid": pid, "started_ticks": started_ticks(pid)}) + "\n")
     os.replace(f"{path}.new", path)  # noqa: PTH105

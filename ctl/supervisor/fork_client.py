@@ -8,7 +8,7 @@ import os
 import signal
 from contextlib import suppress
 
-from ctl.supervisor.children import writable_log
+from knarr.ctl.supervisor.children import writable_log
 from knarr.linux import compat
 
 TYPE_CHECKING = False
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from typing import Any
 
-    from ctl.supervisor.spec import ComponentSpec
+    from knarr.ctl.supervisor.spec import ComponentSpec
 
 RESPONSE_BYTES_MAX = 1 << 12
 

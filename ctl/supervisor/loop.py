@@ -17,12 +17,12 @@ import sys
 import time
 from contextlib import suppress
 
-from ctl.supervisor import children, logs, policy, probe
-from ctl.supervisor.address_watcher import AddressWatcher
-from ctl.supervisor.fork_client import ForkServer
-from ctl.supervisor.renewer import Renewer
-from ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
-from ctl.supervisor.state import Child, Request, unknown_status
+from knarr.ctl.supervisor import children, logs, policy, probe
+from knarr.ctl.supervisor.address_watcher import AddressWatcher
+from knarr.ctl.supervisor.fork_client import ForkServer
+from knarr.ctl.supervisor.renewer import Renewer
+from knarr.ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
+from knarr.ctl.supervisor.state import Child, Request, unknown_status
 from knarr.linux import compat
 
 TYPE_CHECKING = False

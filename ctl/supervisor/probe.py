@@ -11,11 +11,11 @@ import _socket  # socket adds enumerations to this, which would take memory
 import time
 from contextlib import suppress
 
-from ctl.supervisor import children, policy
+from knarr.ctl.supervisor import children, policy
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from ctl.supervisor.spec import ComponentSpec
+    from knarr.ctl.supervisor.spec import ComponentSpec
 
 CHECK_INTERVAL_S = 5.0
 """How often to check for responses while some are missing."""

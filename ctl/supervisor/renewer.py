@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import signal
 
-from ctl.supervisor import children
-from ctl.supervisor.spec import describe_exit
 from knarr.concurrency.clock import POLL_S, JumpDetector, until_tick
+from knarr.ctl.supervisor import children
+from knarr.ctl.supervisor.spec import describe_exit
 from knarr.linux import compat
 
 TYPE_CHECKING = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 
-from ctl.supervisor.policy import BACKOFF_MAX_S
+from knarr.ctl.supervisor.policy import BACKOFF_MAX_S
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ if TYPE_CHECKING:
     import _socket
     from collections.abc import Callable
 
-    from ctl.supervisor import probe
-    from ctl.supervisor.spec import ComponentSpec
+    from knarr.ctl.supervisor import probe
+    from knarr.ctl.supervisor.spec import ComponentSpec
 
 
 def unknown_status(pid: int) -> None:

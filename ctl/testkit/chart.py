@@ -13,21 +13,21 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from control.api.codec import to_json
-from control.api.kinds import by_kind, by_message
-from control.client import Client, errors
-from ctl.client.context import Context
-from ctl.client.helm.history import HISTORY_MAX, History, record_of, release_of
-from ctl.client.helm.program import TIMEOUT_S, Helm, helm_version
-from ctl.client.objects import charts
-from ctl.client.objects.charts import Document, Release
-from ctl.client.objects.deletion import wait_until_gone
-from ctl.client.objects.targets import Target
-from ctl.dev.workloads import containers_of, template_of
-from ctl.lib.errors import CtlError, fail, report
-from ctl.projects.watch.images import Images
-from ctl.testkit.pull_policy import apply_arguments
-from ctl.verbs.read.readiness import Progress, check_target
+from knarr.control.api.codec import to_json
+from knarr.control.api.kinds import by_kind, by_message
+from knarr.control.client import Client, errors
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.helm.history import HISTORY_MAX, History, record_of, release_of
+from knarr.ctl.client.helm.program import TIMEOUT_S, Helm, helm_version
+from knarr.ctl.client.objects import charts
+from knarr.ctl.client.objects.charts import Document, Release
+from knarr.ctl.client.objects.deletion import wait_until_gone
+from knarr.ctl.client.objects.targets import Target
+from knarr.ctl.dev.workloads import containers_of, template_of
+from knarr.ctl.lib.errors import CtlError, fail, report
+from knarr.ctl.projects.watch.images import Images
+from knarr.ctl.testkit.pull_policy import apply_arguments
+from knarr.ctl.verbs.read.readiness import Progress, check_target
 from knarr.rpc.blocking_client import run_blocking
 
 POLL_S = 0.5

@@ -16,16 +16,16 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Self
 
-from ctl.client.context import RUNTIME_CHOICES
-from ctl.lib import defaults
-from ctl.lib.errors import CtlError
-from ctl.local.state.layout import Layout
-from ctl.testkit.keeper import KEEP, POLL_S, READY, STATE, STOP, WARNINGS
-from ctl.testkit.namespace import Namespace
-from ctl.testkit.options import Options, resolve_options
-from ctl.testkit.portability import recorded_leniencies
-from ctl.testkit.rest import TIMEOUT_S, RestClient
 from knarr.containers.leniencies import PortabilityWarning
+from knarr.ctl.client.context import RUNTIME_CHOICES
+from knarr.ctl.lib import defaults
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.testkit.keeper import KEEP, POLL_S, READY, STATE, STOP, WARNINGS
+from knarr.ctl.testkit.namespace import Namespace
+from knarr.ctl.testkit.options import Options, resolve_options
+from knarr.ctl.testkit.portability import recorded_leniencies
+from knarr.ctl.testkit.rest import TIMEOUT_S, RestClient
 from knarr.installation import portable
 from knarr.linux.compat import spawn_session
 
@@ -136,7 +136,7 @@ class TemporaryCluster:
         images = Path(os.environ.get("KNARR_STATE_DIR") or defaults.STATE_DIR).absolute()
         options = Options(self.nodes, self.containers, self._node_specs, self._snapshot, **self._programs)
         arguments = {"owner": self._owner, "options": asdict(options), "images": str(images)}
-        argv = [sys.executable, "-P", "-m", "ctl.testkit.keeper", str(self._directory), json.dumps(arguments)]
+        argv = [sys.executable, "-P", "-m", "knarr.ctl.testkit.keeper", str(self._directory), json.dumps(arguments)]
         with self._keeper_log.open("ab") as log:
             fcntl.flock(log, fcntl.LOCK_EX)
             streams = [
@@ -158,7 +158,7 @@ class TemporaryCluster:
         if not self.kubeconfig.exists():
             raise CtlError("the test cluster is not running: call start() before save()")
         cluster = {"containers": self.containers, "nodes": self.nodes, "node_specs": self._node_specs, **self._programs}
-        argv = [sys.executable, "-P", "-m", "ctl.testkit.snapshots.save", str(self.state_dir)]
+        argv = [sys.executable, "-P", "-m", "knarr.ctl.testkit.snapshots.save", str(self.state_dir)]
         argv += [str(Path(directory).resolve()), json.dumps({"cluster": cluster, "resume": resume})]
         result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         if result.returncode:

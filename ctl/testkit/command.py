@@ -10,19 +10,19 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from ctl.client.context import Context
-from ctl.envtest.assets import variables_of, write_assets
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import flag
-from ctl.testkit.cluster import TemporaryCluster
-from ctl.testkit.environment import apply_variables
-from ctl.testkit.portability import recorded_leniencies
-from ctl.testkit.rest import RestClient
-from ctl.testkit.snapshots.metadata import check_destination
 from knarr.containers.leniencies import WARNING
+from knarr.ctl.client.context import Context
+from knarr.ctl.envtest.assets import variables_of, write_assets
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import flag
+from knarr.ctl.testkit.cluster import TemporaryCluster
+from knarr.ctl.testkit.environment import apply_variables
+from knarr.ctl.testkit.portability import recorded_leniencies
+from knarr.ctl.testkit.rest import RestClient
+from knarr.ctl.testkit.snapshots.metadata import check_destination
 
 NEVER_STARTED = (
     "warning: the command never started knarr's kube-apiserver, so nothing was tested with knarr. In the suite's "

@@ -18,26 +18,32 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
-from ctl.local.state.layout import PEER, STORE_CLIENT, Layout
-from ctl.local.state.node_specs import spec_of
-from ctl.supervisor.fork_client import ForkServer
-from ctl.supervisor.spec import ComponentSpec
-from ctl.testkit import hollow
-from ctl.testkit.hollow import LOOPBACK
-from ctl.testkit.options import Options
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.layout import PEER, STORE_CLIENT, Layout
+from knarr.ctl.local.state.node_specs import spec_of
+from knarr.ctl.supervisor.fork_client import ForkServer
+from knarr.ctl.supervisor.spec import ComponentSpec
+from knarr.ctl.testkit import hollow
+from knarr.ctl.testkit.hollow import LOOPBACK
+from knarr.ctl.testkit.options import Options
 from knarr.installation import portable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.local.state.settings import Settings
+    from knarr.ctl.local.state.settings import Settings
 
 POLL_S = 0.02
 START_TIMEOUT_S = 300.0
 PYTHON = (sys.executable, "-P", "-m")
-COMMON_MODULES = ("uvloop", "knarr.rpc.serving", "knarr.rpc.http2", "control.api.defaults", "control.client.client")
+COMMON_MODULES = (
+    "uvloop",
+    "knarr.rpc.serving",
+    "knarr.rpc.http2",
+    "knarr.control.api.defaults",
+    "knarr.control.client.client",
+)
 COMMAND_LINE_BYTES = 4096
 
 
@@ -94,7 +100,7 @@ def _reserve_address() -> Iterator[str]:
 
 def _store(layout: Layout, address: str, peer: str) -> list[str]:
     tls = layout.tls(PEER)
-    argv = ["raftstore", f"--data-dir={layout.state_dir / 'store'}", "--client-cert-auth"]
+    argv = ["knarr.raftstore", f"--data-dir={layout.state_dir / 'store'}", "--client-cert-auth"]
     argv += [f"--listen-client-urls=https://{address}", f"--listen-peer-urls=https://{peer}"]
     for prefix in ("--", "--peer-"):
         argv += [f"{prefix}cert-file={tls.cert}", f"{prefix}key-file={tls.key}", f"{prefix}trusted-ca-file={tls.ca}"]
@@ -104,7 +110,13 @@ def _store(layout: Layout, address: str, peer: str) -> list[str]:
 def _apiserver(layout: Layout, store: str, grpc: str, rest: str) -> list[str]:
     server, client = layout.tls("apiserver"), layout.tls(STORE_CLIENT)
     return [
-        *("control", "apiserver", f"--listen={grpc}", f"--rest-listen={rest}", f"--store-endpoints=https://{store}"),
+        *(
+            "knarr.control",
+            "apiserver",
+            f"--listen={grpc}",
+            f"--rest-listen={rest}",
+            f"--store-endpoints=https://{store}",
+        ),
         *(f"--store-cafile={client.ca}", f"--store-certfile={client.cert}", f"--store-keyfile={client.key}"),
         *(f"--tls-cert-file={server.cert}", f"--tls-private-key-file={server.key}", f"--client-ca-file={server.ca}"),
         f"--service-account-signing-key-file={layout.signing_key}",
@@ -119,7 +131,7 @@ def _controllers(layout: Layout, server: str, options: Options) -> list[str]:
 
     ca = layout.tls("ca")
     return [
-        *("control", *component("hollow"), f"--nodes={options.nodes}", *node_flags(options), "+"),
+        *("knarr.control", *component("hollow"), f"--nodes={options.nodes}", *node_flags(options), "+"),
         *(*component("scheduler"), "+"),
         *(*component("controllers"), f"--cluster-signing-cert-file={ca.cert}", f"--cluster-signing-key-file={ca.key}"),
     ]
@@ -154,11 +166,11 @@ def _spawn(environment: dict[str, str], layout: Layout, name: str, argv: list[st
 
 def create_state(layout: Layout, options: Options, settings: Settings) -> None:
     """Create the keys and certificates, and restore the snapshot if there is one. Raises CtlError, OSError."""
-    from ctl.local.state.pki import ensure_key, ensure_pki  # imported while the fork server starts
+    from knarr.ctl.local.state.pki import ensure_key, ensure_pki  # imported while the fork server starts
 
     if options.snapshot:
-        from ctl.testkit.snapshots.metadata import read_metadata
-        from ctl.testkit.snapshots.restore import restore_objects
+        from knarr.ctl.testkit.snapshots.metadata import read_metadata
+        from knarr.ctl.testkit.snapshots.restore import restore_objects
 
         restore_objects(Path(options.snapshot), read_metadata(Path(options.snapshot)), layout, lambda _: settings)
     ensure_pki(layout.pki, settings)
@@ -168,8 +180,8 @@ def create_state(layout: Layout, options: Options, settings: Settings) -> None:
 def _mark_nodes(layout: Layout, options: Options) -> None:
     import asyncio
 
-    from control.client import Client
-    from ctl.local.host.node_marks import mark_nodes
+    from knarr.control.client import Client
+    from knarr.ctl.local.host.node_marks import mark_nodes
 
     async def mark() -> None:
         async with Client.from_config(layout.config) as client:
@@ -179,9 +191,9 @@ def _mark_nodes(layout: Layout, options: Options) -> None:
 
 
 def _write_configs(layout: Layout, grpc: str, rest: str) -> None:
-    from control.client.kubeconfig import extension  # imported while the components start
-    from ctl.client.config import render_config
-    from ctl.local.state.pki import write_private
+    from knarr.control.client.kubeconfig import extension  # imported while the components start
+    from knarr.ctl.client.config import render_config
+    from knarr.ctl.local.state.pki import write_private
 
     tls = layout.admin_tls()
     for path, server, marks in (
@@ -193,7 +205,7 @@ def _write_configs(layout: Layout, grpc: str, rest: str) -> None:
 
 
 def _wait_until_ready(layout: Layout, pids: dict[str, int], nodes: int, is_cancelled: Callable[[], bool]) -> None:
-    from ctl.testkit.rest import RestClient
+    from knarr.ctl.testkit.rest import RestClient
 
     api, deadline = RestClient(layout), time.monotonic() + START_TIMEOUT_S
     while not is_cancelled():
@@ -216,6 +228,6 @@ def _is_ready(node: dict[str, Any]) -> bool:
 
 def log_tail(layout: Layout, name: str) -> str:
     """The last lines of a component's log."""
-    from ctl.local.host import processes
+    from knarr.ctl.local.host import processes
 
     return "\n".join(processes.log_tail(layout.log(name)))

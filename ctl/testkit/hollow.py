@@ -3,10 +3,10 @@
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.state.layout import Layout
 
 if TYPE_CHECKING:
-    from ctl.local.state.settings import Settings
+    from knarr.ctl.local.state.settings import Settings
 
 LOOPBACK = "127.0.0.1"
 STORE_URL = "store-url"
@@ -15,7 +15,7 @@ STORE_URL = "store-url"
 
 def settings(nodes: int, kubernetes_dir: str = "", kubernetes_version: str = "") -> "Settings":
     """The settings for the cluster's certificates and backups."""
-    from ctl.local.state.settings import Settings
+    from knarr.ctl.local.state.settings import Settings
 
     common = Settings("control-plane", LOOPBACK, hollow=nodes)
     if not kubernetes_dir:

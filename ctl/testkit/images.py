@@ -15,11 +15,11 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
-from cri_runtime.images.oci.digest import Digest
-from ctl.lib.errors import CtlError
-from ctl.local.backup.checksums import Damaged
-from ctl.local.backup.images import blob_path, read_catalog, share_images
 from knarr.containers.image_names import familiar
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup.checksums import Damaged
+from knarr.ctl.local.backup.images import blob_path, read_catalog, share_images
 
 USER_IMAGES = "user-images.json"
 """The file beside a temporary cluster's state directory with the result of :func:`add_user_images`."""

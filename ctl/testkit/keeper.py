@@ -1,4 +1,4 @@
-"""The process that owns a temporary cluster: ``python -m ctl.testkit.keeper DIRECTORY OPTIONS``.
+"""The process that owns a temporary cluster: ``python -m knarr.ctl.testkit.keeper DIRECTORY OPTIONS``.
 
 It starts the cluster. It removes the cluster and DIRECTORY when the file ``STOP`` appears there, after SIGTERM, or when
 the owner has exited and there is no file ``KEEP``. It runs in a session of its own, so neither Ctrl-C nor the owner's
@@ -23,14 +23,14 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
-from ctl.local.state.layout import Layout
-from ctl.testkit.control_plane import control_plane
-from ctl.testkit.options import Options
-from ctl.testkit.rest import RestClient
-from ctl.testkit.snapshots.metadata import read_metadata
-from ctl.testkit.snapshots.readiness import wait_for
-from ctl.testkit.snapshots.verify import verify_snapshot
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.testkit.control_plane import control_plane
+from knarr.ctl.testkit.options import Options
+from knarr.ctl.testkit.rest import RestClient
+from knarr.ctl.testkit.snapshots.metadata import read_metadata
+from knarr.ctl.testkit.snapshots.readiness import wait_for
+from knarr.ctl.testkit.snapshots.verify import verify_snapshot
 from knarr.installation import portable
 
 READY, STOP, KEEP = "ready", "stop", "keep"
@@ -63,7 +63,7 @@ def main(directory: Path, owner: int, options: Options, images: str) -> None:
             if options.containers:
                 stack.enter_context(_with_containers(layout, options, Path(images), warnings.append))
             elif options.kubernetes_dir:
-                from ctl.testkit import upstream
+                from knarr.ctl.testkit import upstream
 
                 stack.enter_context(upstream.control_plane(layout, options, is_stopped, warnings.append))
             else:
@@ -82,7 +82,7 @@ def main(directory: Path, owner: int, options: Options, images: str) -> None:
 
 def _check_node_specs(options: Options) -> Options:
     """The options with normalized node specs. The owner cannot do this, because it must not import ``control``."""
-    from ctl.local.state.node_specs import check_numbers, normalize
+    from knarr.ctl.local.state.node_specs import check_numbers, normalize
 
     try:
         specs = [normalize(text) for text in options.node_specs]
@@ -94,11 +94,11 @@ def _check_node_specs(options: Options) -> Options:
 
 @contextmanager
 def _with_containers(layout: Layout, options: Options, images: Path, warn: Callable[[str], None]) -> Iterator[None]:
-    from ctl.lab.cluster import Cluster
-    from ctl.local.state.nodes import nodes
-    from ctl.local.state.resolution import node_name_of
-    from ctl.local.state.settings import Settings, read_settings
-    from ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
+    from knarr.ctl.lab.cluster import Cluster
+    from knarr.ctl.local.state.nodes import nodes
+    from knarr.ctl.local.state.resolution import node_name_of
+    from knarr.ctl.local.state.settings import Settings, read_settings
+    from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
     from knarr.linux.privileges import NO_CONTAINERS
 
     layout.state_dir.mkdir()
@@ -134,10 +134,10 @@ def _with_containers(layout: Layout, options: Options, images: Path, warn: Calla
 
 def _restore(layout: Layout, options: Options) -> list[str]:
     """Create a stopped cluster from the snapshot, with address ranges that are free on this host. Returns warnings."""
-    from ctl.local.backup import volume_archives
-    from ctl.local.state.resolution import check, resolve_settings
-    from ctl.local.state.settings import Settings, write_settings
-    from ctl.testkit.snapshots.restore import restore_objects
+    from knarr.ctl.local.backup import volume_archives
+    from knarr.ctl.local.state.resolution import check, resolve_settings
+    from knarr.ctl.local.state.settings import Settings, write_settings
+    from knarr.ctl.testkit.snapshots.restore import restore_objects
 
     def choose(original: Settings) -> Settings:
         fresh = resolve_settings(layout)

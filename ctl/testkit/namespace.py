@@ -18,16 +18,16 @@ from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ctl.lib.errors import CtlError, explain
-from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
-from ctl.testkit import report
-from ctl.testkit.environment import apply_variables
-from ctl.testkit.portability import printed_leniencies
-from ctl.testkit.pull_policy import apply_arguments
 from knarr.containers.leniencies import PortabilityWarning
+from knarr.ctl.lib.errors import CtlError, explain
+from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+from knarr.ctl.testkit import report
+from knarr.ctl.testkit.environment import apply_variables
+from knarr.ctl.testkit.portability import printed_leniencies
+from knarr.ctl.testkit.pull_policy import apply_arguments
 
 if TYPE_CHECKING:
-    from control.client import Client
+    from knarr.control.client import Client
 
 Manifest = str | os.PathLike[str] | Mapping[str, Any]
 POLL_S = 0.1
@@ -206,7 +206,7 @@ class Namespace:
                 *flags,
             ]
             result = subprocess.run(
-                [sys.executable, "-P", "-m", "ctl.testkit.chart", *argv],
+                [sys.executable, "-P", "-m", "knarr.ctl.testkit.chart", *argv],
                 env=self._environment(),
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
@@ -291,7 +291,7 @@ class Namespace:
         """
         __tracebackhide__ = True
         self._require_containers("a URL")
-        argv = [sys.executable, "-P", "-m", "ctl.testkit.url", str(self.kubeconfig), target, str(port or "")]
+        argv = [sys.executable, "-P", "-m", "knarr.ctl.testkit.url", str(self.kubeconfig), target, str(port or "")]
         with tempfile.TemporaryFile("w+", errors="replace") as errors:
             child = subprocess.Popen(
                 [*argv, str(self._seconds(timeout))],
@@ -357,7 +357,7 @@ class Namespace:
         if words and words[0] in RUNTIME_COMMANDS:
             self._require_containers(f"'ctl {words[0]}'")
         result = subprocess.run(
-            [sys.executable, "-P", "-m", "ctl", f"--config={self.kubeconfig}", *words],
+            [sys.executable, "-P", "-m", "knarr.ctl", f"--config={self.kubeconfig}", *words],
             env=self._environment(),
             input=stdin or "",
             capture_output=True,
@@ -380,7 +380,7 @@ class Namespace:
     def client(self) -> "Client":
         """Return an asyncio client of the API, with the administrator's permissions. Use it with ``async with``."""
         try:
-            from control.client import Client
+            from knarr.control.client import Client
         except ImportError as err:
             raise CtlError((explain(err) or str(err)).removeprefix("error: ")) from err
         return Client.from_config(self.kubeconfig)

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
-from ctl.local.upstream.download import resolve_programs
-from ctl.testkit.snapshots.metadata import Snapshot, read_metadata
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.upstream.download import resolve_programs
+from knarr.ctl.testkit.snapshots.metadata import Snapshot, read_metadata
 
 
 @dataclass(frozen=True)

@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from ctl.lib.errors import CtlError
-from ctl.testkit.rest import RestClient
 from knarr.containers.leniencies import REASON, WARNING
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.testkit.rest import RestClient
 
 TEST_NAMESPACE = re.compile(r".+-[0-9a-f]{8}")
 """The names that ``TemporaryCluster.namespace`` generates."""

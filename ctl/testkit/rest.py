@@ -6,8 +6,8 @@ from contextlib import closing
 from http.client import HTTPSConnection
 from typing import Any
 
-from ctl.lib.errors import CtlError
-from ctl.local.state.layout import Layout
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.layout import Layout
 
 TIMEOUT_S = 60.0
 

@@ -11,20 +11,20 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
-from ctl.admin.up import write_configs
-from ctl.lab.cluster import OFFSETS
-from ctl.lib.errors import CtlError
-from ctl.local.host.health import is_healthy
-from ctl.local.host.port_offset import free_offset
-from ctl.local.state import components
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component
-from ctl.local.state.kubeconfigs import write_kubeconfigs
-from ctl.local.state.layout import Layout
-from ctl.local.upstream import bootstrap
-from ctl.testkit import hollow
-from ctl.testkit.control_plane import START_TIMEOUT_S, create_state, log_tail, node_flags, wait_for_nodes
-from ctl.testkit.options import Options
+from knarr.ctl.admin.up import write_configs
+from knarr.ctl.lab.cluster import OFFSETS
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.health import is_healthy
+from knarr.ctl.local.host.port_offset import free_offset
+from knarr.ctl.local.state import components
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component
+from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.upstream import bootstrap
+from knarr.ctl.testkit import hollow
+from knarr.ctl.testkit.control_plane import START_TIMEOUT_S, create_state, log_tail, node_flags, wait_for_nodes
+from knarr.ctl.testkit.options import Options
 
 POLL_S = 0.1
 

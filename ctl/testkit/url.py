@@ -1,4 +1,4 @@
-"""The program behind ``Namespace.url``: ``python -m ctl.testkit.url KUBECONFIG TARGET PORT TIMEOUT``.
+"""The program behind ``Namespace.url``: ``python -m knarr.ctl.testkit.url KUBECONFIG TARGET PORT TIMEOUT``.
 
 It prints a URL when the pods behind it accept connections: a pod without a readiness probe is ready before its program
 listens. If the URL is a forwarded port, it keeps running until its standard input is closed.
@@ -17,26 +17,26 @@ from functools import partial
 
 import grpc
 
-from control.api import meta
-from control.client import Client, errors
-from ctl.client.command import run_in_loop
-from ctl.client.context import Context
-from ctl.client.objects.discovery import KindDiscovery
-from ctl.client.objects.forwarding import find_port
-from ctl.client.objects.pods import pods_of
-from ctl.client.objects.resources import one_object
-from ctl.client.urls.lookup import object_urls
-from ctl.client.urls.model import scheme_of
-from ctl.lib.errors import CtlError, report
-from ctl.verbs.containers.port_forward import serve_connection
-from ctl.verbs.read.readiness import Progress, State, Verdict, check_pod
+from knarr.control.api import meta
+from knarr.control.client import Client, errors
+from knarr.ctl.client.command import run_in_loop
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.discovery import KindDiscovery
+from knarr.ctl.client.objects.forwarding import find_port
+from knarr.ctl.client.objects.pods import pods_of
+from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.client.urls.lookup import object_urls
+from knarr.ctl.client.urls.model import scheme_of
+from knarr.ctl.lib.errors import CtlError, report
+from knarr.ctl.verbs.containers.port_forward import serve_connection
+from knarr.ctl.verbs.read.readiness import Progress, State, Verdict, check_pod
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import stream_pb2 as stream
 from knarr.rpc.blocking_client import run_blocking
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2 as stream
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 POLL_S = 0.1
 SILENCE_S = 2.0

@@ -4,16 +4,16 @@ import os
 from collections.abc import Mapping
 from urllib.parse import urlencode, urlsplit
 
-from control.client import Client
-from ctl.client.command import all_namespaces, cluster_command, run_in_loop
-from ctl.client.context import Context
-from ctl.client.urls.lookup import local_state_dir
-from ctl.lib.parsing import cli
-from ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
-from ctl.local.state.layout import Layout
 from knarr.containers.engine_access import key_file, proof_of
+from knarr.control.client import Client
+from knarr.ctl.client.command import all_namespaces, cluster_command, run_in_loop
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.urls.lookup import local_state_dir
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
+from knarr.ctl.local.state.layout import Layout
 from knarr.installation.portable import LINUX, boot_id
-from protos.knarr.cluster_pb2 import OpenPageResponse
+from knarr.protos.knarr.cluster_pb2 import OpenPageResponse
 
 
 @cluster_command()
@@ -34,7 +34,7 @@ async def ui(
     namespace = "" if all_namespaces else context.namespace or ""
     layout = Layout(state_dir) if (state_dir := local_state_dir(context)) else None
     if text:
-        from ctl.ui.live import show
+        from knarr.ctl.ui.live import show
 
         return run_in_loop(context, lambda client: show(client, namespace, lambda: _published_addresses(layout)))
     # A link on a browser's command line is valid only for this user, whom only Linux's socket table identifies.
@@ -53,7 +53,7 @@ async def ui(
 async def _serve(context: Context, layout: Layout | None, namespace: str, opens: bool) -> None:
     import asyncio
 
-    from ctl.ui.relay import serving
+    from knarr.ctl.ui.relay import serving
 
     async with serving(context, layout) as invite:
         address, secret = await invite(os.geteuid() if opens else None)

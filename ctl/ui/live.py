@@ -9,12 +9,12 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from control.client import Client
-from control.client.informer import Informer
-from ctl.lib.parsing import cli
-from ctl.ui.text import Objects, draw
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.control.client import Client
+from knarr.control.client.informer import Informer
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.ui.text import Objects, draw
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 PAUSE_S = 0.25
 """The shortest time between two redraws, since a large cluster changes all the time."""

@@ -14,27 +14,27 @@ from aiohttp.typedefs import Handler, Middleware
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
-from control.api import errors
-from control.api.kinds import KNOWN, UnknownKind
-from control.api.serialization.encode import to_json
-from control.api.status import to_status
-from control.apiserver.identity import User
-from control.apiserver.ui.host import Host
-from control.apiserver.ui.server import Authenticate, WebUI
-from control.client import Client
-from control.client.http.async_transport import AsyncTransport
-from control.client.http.messages import JSON, Call
-from control.client.insight import unsupported
-from control.tunnel import wants_upgrade
-from ctl.client.context import Context
-from ctl.client.objects import client_insight
-from ctl.local.state.components import PORT_REPORT
-from ctl.local.state.layout import Layout
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.control.api import errors
+from knarr.control.api.kinds import KNOWN, UnknownKind
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.api.status import to_status
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.ui.host import Host
+from knarr.control.apiserver.ui.server import Authenticate, WebUI
+from knarr.control.client import Client
+from knarr.control.client.http.async_transport import AsyncTransport
+from knarr.control.client.http.messages import JSON, Call
+from knarr.control.client.insight import unsupported
+from knarr.control.tunnel import wants_upgrade
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects import client_insight
+from knarr.ctl.local.state.components import PORT_REPORT
+from knarr.ctl.local.state.layout import Layout
+from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
+from knarr.protos.knarr import insight_pb2 as pb
 from knarr.rpc.blocking_client import run_blocking
 from knarr.streams import bearer
-from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
-from protos.knarr import insight_pb2 as pb
 
 BODY_BYTES_MAX = 3 << 20
 """The limit of Kubernetes' API server."""

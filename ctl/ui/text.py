@@ -6,14 +6,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from control.api.formats.quantity import milli
-from control.api.meta import condition_is, pod_is_ready
-from control.api.pods.crash_loops import is_failing
-from control.api.pods.resources import pod_requests
-from control.api.printers.pods import status_of
-from ctl.lib.sanitize import printable
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.control.api.formats.quantity import milli
+from knarr.control.api.meta import condition_is, pod_is_ready
+from knarr.control.api.pods.crash_loops import is_failing
+from knarr.control.api.pods.resources import pod_requests
+from knarr.control.api.printers.pods import status_of
+from knarr.ctl.lib.sanitize import printable
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 SYMBOLS = {
     "failing": ("!", "31"),

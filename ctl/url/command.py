@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from ctl.client.context import Context
-from ctl.client.urls.lookup import container_urls, find_type, object_urls
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.urls.lookup import container_urls, find_type, object_urls
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.rpc.blocking_client import run_blocking
 
 

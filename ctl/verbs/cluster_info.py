@@ -1,9 +1,9 @@
 """``ctl cluster-info``: prints the cluster's address."""
 
-from control.client import Client
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.lib.parsing import cli
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing import cli
 
 
 @cluster_command("cluster-info")

@@ -1,8 +1,8 @@
 """``ctl example``: prints the path of an example that is installed with knarr."""
 
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 
 @cli.command()
@@ -20,7 +20,7 @@ def example(
         ctl apply -f "$(ctl example learn/claim.yaml)"
         cp -r "$(ctl example shop)" shop
     """
-    from ctl.lib.examples import examples_dir
+    from knarr.ctl.lib.examples import examples_dir
 
     root = examples_dir()
     names = sorted(path.name for path in root.iterdir() if path.is_dir() and path.name[0] not in "._")

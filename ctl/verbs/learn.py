@@ -2,18 +2,18 @@
 
 from collections.abc import AsyncIterator, Callable
 
-from control.api import errors
-from control.api.meta import condition_is, pod_is_ready
-from control.client import Client
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.lib.errors import Failure
-from ctl.lib.parsing import cli
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import authorization_v1_pb2 as authorization
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2 as stream
+from knarr.control.api import errors
+from knarr.control.api.meta import condition_is, pod_is_ready
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import authorization_v1_pb2 as authorization
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import stream_pb2 as stream
 
 Findings = AsyncIterator[tuple[bool, str]]
 """The requirements of a task, in order, and whether each holds."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ctl.client.context import Context
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from protos.knarr.cluster_pb2 import VersionResponse
+    from knarr.protos.knarr.cluster_pb2 import VersionResponse
 
 
 @cli.command()
@@ -53,7 +53,7 @@ def _parts(version: str) -> dict[str, str]:
 
 def _print(versions: dict[str, dict[str, str]], output_format: str) -> None:
     if output_format == "yaml":
-        from control.commands.output import to_yaml
+        from knarr.control.commands.output import to_yaml
 
         return cli.echo(to_yaml(versions), nl=False)
     import json

@@ -8,10 +8,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from control.api import kinds, meta
-from control.api.codec import to_json
-from control.client import Client, Informer, WorkQueue
-from protos.k8s.batch_v1_pb2 import CronJob
+from knarr.control.api import kinds, meta
+from knarr.control.api.codec import to_json
+from knarr.control.client import Client, Informer, WorkQueue
+from knarr.protos.k8s.batch_v1_pb2 import CronJob
 
 
 def cron_job(tab: Any) -> dict[str, Any]:

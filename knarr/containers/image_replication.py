@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import os
 
+from knarr.protos.knarr import images_plain_pb2
 from knarr.rpc.blocking_client import CallFailed, Service
 from knarr.rpc.lite_protobuf import load_protos
-from protos.knarr import images_plain_pb2
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ IMAGES: Any = load_protos(images_plain_pb2)
 def replica_endpoints(state_dir: Path | str, run_dir: Path | str) -> list[str]:
     """The endpoints of the runtimes that get the first node's images.
 
-    They are those of the other nodes (``ctl.local.state.nodes``), and the node's own if the cluster uses containerd.
+    They are those of the other nodes (``ctl/local/state/nodes.py``), and the node's own if the cluster uses containerd.
     """
     nodes, external = f"{state_dir}/nodes", f"{run_dir}/node.sock"
     names = sorted(os.listdir(nodes)) if os.access(nodes, os.R_OK) else []  # noqa: PTH208 - pathlib loads slowly

@@ -9,7 +9,7 @@ VERSION = "0.2.0"
 KUBERNETES_MINOR = "1.36"
 """The version of Kubernetes whose API knarr serves."""
 HOME = Path(__file__).resolve().parents[2]
-"""The directory that contains all our packages."""
+"""The directory that contains the package ``knarr``."""
 DIGITS = 8
 """The number of digits of a commit hash that are shown."""
 ARCHIVED = "$Format:%ct %H$"

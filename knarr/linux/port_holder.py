@@ -16,17 +16,17 @@ STOP = "stop it"
 MOVE_CLUSTER = "move the cluster's ports with 'ctl down; ctl up --port-offset N'"
 CHANGE_SERVICE = "change the port of the Service that 'ctl get services -A' shows"
 COMPONENTS = {
-    "cri_runtime.registry": ("the cluster's registry", MOVE_CLUSTER),
-    "raftstore": ("the cluster's store", MOVE_CLUSTER),
-    "control apiserver": ("the cluster's API server", MOVE_CLUSTER),
-    "control scheduler": ("the cluster's scheduler", MOVE_CLUSTER),
-    "control controllers": ("the cluster's controller manager", MOVE_CLUSTER),
-    "control kubelet": ("the cluster's kubelet", MOVE_CLUSTER),
-    "control hollow": ("the cluster's hollow nodes", MOVE_CLUSTER),
-    "proxy": ("the cluster's service proxy", MOVE_CLUSTER),
-    "proxy.worker": ("the service proxy of a cluster", CHANGE_SERVICE),
-    "proxy.ingress.server": ("the HTTP server of a cluster", CHANGE_SERVICE),
-    "ctl.outside": ("the port forwarder of a rootless cluster", "free the port in that cluster"),
+    "knarr.cri_runtime.registry": ("the cluster's registry", MOVE_CLUSTER),
+    "knarr.raftstore": ("the cluster's store", MOVE_CLUSTER),
+    "knarr.control apiserver": ("the cluster's API server", MOVE_CLUSTER),
+    "knarr.control scheduler": ("the cluster's scheduler", MOVE_CLUSTER),
+    "knarr.control controllers": ("the cluster's controller manager", MOVE_CLUSTER),
+    "knarr.control kubelet": ("the cluster's kubelet", MOVE_CLUSTER),
+    "knarr.control hollow": ("the cluster's hollow nodes", MOVE_CLUSTER),
+    "knarr.proxy": ("the cluster's service proxy", MOVE_CLUSTER),
+    "knarr.proxy.worker": ("the service proxy of a cluster", CHANGE_SERVICE),
+    "knarr.proxy.ingress.server": ("the HTTP server of a cluster", CHANGE_SERVICE),
+    "knarr.ctl.outside": ("the port forwarder of a rootless cluster", "free the port in that cluster"),
 }
 """knarr's own processes, by the arguments of ``python -m``: a name for each, and how to free its port."""
 
@@ -79,7 +79,9 @@ def find_holder(protocol: int, address: str, port: int) -> Holder | None:
         return None
     pid, search = process_of(inodes), f"find it with 'sudo ss -ltunp sport = :{port}' and stop it"
     module = _module_of(pid)
-    if module == "ctl.outside" and not _shares_network(pid):  # it mirrors a port; the host's processes are hidden here
+    if module == "knarr.ctl.outside" and not _shares_network(
+        pid
+    ):  # it mirrors a port; the host's processes are hidden here
         return Holder("a program on the host", search)
     try:
         program = procfs.name(pid)
@@ -102,11 +104,13 @@ def process_of(inodes: set[int]) -> int:
 
 
 def _module_of(pid: int) -> str:
-    """The words after ``-m`` in a command line, such as ``control kubelet``; empty without any."""
+    """The words after ``-m`` in a command line, such as ``knarr.control kubelet``; empty without any."""
     with suppress(OSError, ValueError):
         words = procfs.command_line(pid)
-        words = words[words.index("-m") + 1 :]
-        return " ".join(words[:2] if words[:1] == ["control"] else words[:1])
+        name, *arguments = words[words.index("-m") + 1 :]
+        is_older_knarr = "-P" in words and not name.startswith("knarr.")  # without -P, "proxy" is PyPI's proxy.py
+        module = f"knarr.{name}" if is_older_knarr else name
+        return " ".join([module, *arguments[:1]]) if module == "knarr.control" else module
     return ""
 
 

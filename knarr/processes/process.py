@@ -27,7 +27,7 @@ DRAIN_S = 5.0
 OPEN_FILES = 1 << 20
 """The limit on open files that Docker's packages give to the daemon and so to its containers."""
 
-PACKAGE_LOGGERS = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl", "__main__")
+PACKAGE_LOGGERS = ("knarr", "__main__")
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:

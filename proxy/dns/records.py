@@ -11,9 +11,9 @@ from dnslib import AAAA, CNAME, NS, PTR, QTYPE, RR, SOA, SRV, TXT, A
 
 from knarr.dns.server import NO_DATA, NO_NAME, LookupResult
 from knarr.linux.host_access import HOST_NAMES
-from protos.k8s.core_v1_pb2 import Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.planning.services import service_of
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.planning.services import service_of
 
 TTL_S = 5
 """How long clients may cache an answer, seconds. Short, because endpoints change."""

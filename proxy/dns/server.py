@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 from knarr.dns import server
 from knarr.dns.upstream import PORT, Upstream
 from knarr.linux.host_access import HOST_NAMES
-from proxy.dns.records import Directory, authority, resolve, resolve_route
-from proxy.userspace.redirects import PROTOCOLS, Redirects
-from proxy.userspace.sockets import mark_for_firewall
+from knarr.proxy.dns.records import Directory, authority, resolve, resolve_route
+from knarr.proxy.userspace.redirects import PROTOCOLS, Redirects
+from knarr.proxy.userspace.sockets import mark_for_firewall
 
 log = logging.getLogger(__name__)
 

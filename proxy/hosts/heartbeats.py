@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
-from proxy.hosts.arp import BROADCAST
+from knarr.proxy.hosts.arp import BROADCAST
 
 log = logging.getLogger(__name__)
 

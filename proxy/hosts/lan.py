@@ -16,9 +16,9 @@ import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
 
-from proxy.hosts import arp
-from proxy.hosts.heartbeats import INTERVAL_S, SILENCE_S, Heartbeats
-from proxy.hosts.routes import AnyIPRoutes, RouteError
+from knarr.proxy.hosts import arp
+from knarr.proxy.hosts.heartbeats import INTERVAL_S, SILENCE_S, Heartbeats
+from knarr.proxy.hosts.routes import AnyIPRoutes, RouteError
 
 log = logging.getLogger(__name__)
 

@@ -7,16 +7,16 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from control.api import meta
-from control.api.cluster.nodes import HOLLOW, ROOTLESS, TUNNEL, host_address
-from control.client import Client, Informer
 from knarr.concurrency.tasks import in_executor
-from protos.k8s.core_v1_pb2 import Node
-from proxy.hosts.lan import LanAddresses
-from proxy.hosts.offline import OfflineAddress
-from proxy.hosts.pod_routes import Host, PodRoutes
-from proxy.hosts.wireguard import Key
-from proxy.planning.multinode import LocalNode
+from knarr.control.api import meta
+from knarr.control.api.cluster.nodes import HOLLOW, ROOTLESS, TUNNEL, host_address
+from knarr.control.client import Client, Informer
+from knarr.protos.k8s.core_v1_pb2 import Node
+from knarr.proxy.hosts.lan import LanAddresses
+from knarr.proxy.hosts.offline import OfflineAddress
+from knarr.proxy.hosts.pod_routes import Host, PodRoutes
+from knarr.proxy.hosts.wireguard import Key
+from knarr.proxy.planning.multinode import LocalNode
 
 log = logging.getLogger(__name__)
 

@@ -8,8 +8,8 @@ import logging
 from ipaddress import ip_address
 
 from knarr.linux.addresses import source_address
-from proxy.hosts import routes
-from proxy.hosts.routes import AnyIPRoutes, RouteError
+from knarr.proxy.hosts import routes
+from knarr.proxy.hosts.routes import AnyIPRoutes, RouteError
 
 log = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING
 
 from knarr.linux.constants import RTPROT_PODS
 from knarr.network import tunnels
-from proxy.hosts import routes
-from proxy.hosts.wireguard import Key, Tunnel, mtu_towards, own_address, peers_of
+from knarr.proxy.hosts import routes
+from knarr.proxy.hosts.wireguard import Key, Tunnel, mtu_towards, own_address, peers_of
 
 if TYPE_CHECKING:
     from pyroute2 import IPRoute

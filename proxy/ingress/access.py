@@ -7,9 +7,9 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from proxy.ingress import passwords
-from proxy.ingress.headers import header
-from proxy.ingress.messages import LocalResponse
+from knarr.proxy.ingress import passwords
+from knarr.proxy.ingress.headers import header
+from knarr.proxy.ingress.messages import LocalResponse
 
 VERIFIED_MAX = 1024
 

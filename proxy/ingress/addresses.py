@@ -2,12 +2,12 @@
 
 from collections.abc import Collection
 
-from proxy.ingress.plan import INGRESS_SERVICE, Plan
-from proxy.planning.services import ANY_IPV4, Listener
-from proxy.userspace.conflicts import Report
-from proxy.userspace.dataplane import ListenerStatus
-from proxy.userspace.redirects import Redirects
-from proxy.userspace.sockets import host_port
+from knarr.proxy.ingress.plan import INGRESS_SERVICE, Plan
+from knarr.proxy.planning.services import ANY_IPV4, Listener
+from knarr.proxy.userspace.conflicts import Report
+from knarr.proxy.userspace.dataplane import ListenerStatus
+from knarr.proxy.userspace.redirects import Redirects
+from knarr.proxy.userspace.sockets import host_port
 
 Key = tuple[str, str, int]
 """The router, the address and the port of a listener."""

@@ -6,10 +6,10 @@ import ssl
 from collections.abc import Iterable, Sequence
 from weakref import WeakKeyDictionary
 
-from control.api.networking import hostnames
+from knarr.control.api.networking import hostnames
 from knarr.linux import compat
 
-log = logging.getLogger("proxy.ingress")
+log = logging.getLogger("knarr.proxy.ingress")
 
 PROTOCOLS = ["h2", "http/1.1"]
 """The protocols that the server offers, in order of preference (ALPN)."""

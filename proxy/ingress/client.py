@@ -8,10 +8,10 @@ from typing import Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from proxy.ingress.certificates import server_name_of
-from proxy.ingress.exchange import Exchange
-from proxy.ingress.headers import RequestHeaders, extract_block
-from proxy.ingress.messages import (
+from knarr.proxy.ingress.certificates import server_name_of
+from knarr.proxy.ingress.exchange import Exchange
+from knarr.proxy.ingress.headers import RequestHeaders, extract_block
+from knarr.proxy.ingress.messages import (
     CHUNKED,
     CLOSE,
     LAST_CHUNK,
@@ -27,8 +27,8 @@ from proxy.ingress.messages import (
     validate_request,
     without_upgrade,
 )
-from proxy.ingress.state import Listener, ServerState
-from proxy.userspace.sockets import keep_alive
+from knarr.proxy.ingress.state import Listener, ServerState
+from knarr.proxy.userspace.sockets import keep_alive
 
 HEAD_BYTES_MAX = 64 << 10
 """The maximum size of a request head."""
@@ -112,7 +112,7 @@ class ClientConnection(asyncio.Protocol):
         if len(data) < len(PREFACE):
             self._preface = data
             return
-        from proxy.ingress.http2_client import ClientSession
+        from knarr.proxy.ingress.http2_client import ClientSession
 
         session = ClientSession(self.state, self.listener, self.server_name)
         self.state.clients.discard(self)

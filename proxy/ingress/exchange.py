@@ -9,17 +9,17 @@ import asyncio
 from collections.abc import Sequence
 from typing import Protocol
 
-from proxy.ingress import paths
-from proxy.ingress.access import Access
-from proxy.ingress.filters import Filter
-from proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders, value_of
-from proxy.ingress.messages import HOST, SWITCHING, LocalResponse, Request, Response, prepare
-from proxy.ingress.patterns import MatchTimeout
-from proxy.ingress.routes import Route, Router
-from proxy.ingress.state import Listener, ServerState
-from proxy.ingress.upstream import Address
-from proxy.planning.balancer import Balancer, Slot
-from proxy.userspace.tcp import NO_RESPONSE_ERRORS
+from knarr.proxy.ingress import paths
+from knarr.proxy.ingress.access import Access
+from knarr.proxy.ingress.filters import Filter
+from knarr.proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders, value_of
+from knarr.proxy.ingress.messages import HOST, SWITCHING, LocalResponse, Request, Response, prepare
+from knarr.proxy.ingress.patterns import MatchTimeout
+from knarr.proxy.ingress.routes import Route, Router
+from knarr.proxy.ingress.state import Listener, ServerState
+from knarr.proxy.ingress.upstream import Address
+from knarr.proxy.planning.balancer import Balancer, Slot
+from knarr.proxy.userspace.tcp import NO_RESPONSE_ERRORS
 
 IDEMPOTENT_METHODS = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 """Methods that may be sent again if a backend has closed its connection (RFC 9110, 9.2.2)."""

@@ -10,12 +10,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol
 from urllib.parse import quote, quote_from_bytes
 
-from control.api.networking.hostnames import split_host
+from knarr.control.api.networking.hostnames import split_host
 from knarr.linux.host_access import SHIFT, shift_port
-from proxy.ingress import paths
-from proxy.ingress.headers import Header, RequestHeaders, header, value_of
-from proxy.ingress.messages import LocalResponse, Request
-from proxy.ingress.patterns import compile_pattern
+from knarr.proxy.ingress import paths
+from knarr.proxy.ingress.headers import Header, RequestHeaders, header, value_of
+from knarr.proxy.ingress.messages import LocalResponse, Request
+from knarr.proxy.ingress.patterns import compile_pattern
 
 UNQUOTED = "/:@!$&'()*+,;=~"
 GROUP = re.compile(r"\$(\d)")

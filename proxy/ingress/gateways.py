@@ -1,19 +1,19 @@
 """Translate Gateways, HTTPRoutes and GRPCRoutes into the routing table. Pure.
 
-Each port of a Gateway is a router, and each listener on it a virtual host. ``control.api.gateway`` decides what is
+Each port of a Gateway is a router, and each listener on it a virtual host. ``control/api/gateway`` decides what is
 valid and attached, for the status as well.
 """
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from control.api import meta
-from control.api.gateway.gateways import Gateway, Listener, resolve_gateways
-from control.api.gateway.precedence import backend_protocol, host_pattern, ordered_matches
-from control.api.gateway.references import Cluster, covers
-from control.api.gateway.routes import Backend, Route, Rule, attach_routes, parse_duration
-from control.api.networking.precedence import find_port
-from proxy.ingress.plan import Plan, Planner, is_http_service, pem_of
+from knarr.control.api import meta
+from knarr.control.api.gateway.gateways import Gateway, Listener, resolve_gateways
+from knarr.control.api.gateway.precedence import backend_protocol, host_pattern, ordered_matches
+from knarr.control.api.gateway.references import Cluster, covers
+from knarr.control.api.gateway.routes import Backend, Route, Rule, attach_routes, parse_duration
+from knarr.control.api.networking.precedence import find_port
+from knarr.proxy.ingress.plan import Plan, Planner, is_http_service, pem_of
 
 
 def add_gateways(planner: Planner, cluster: Cluster) -> None:

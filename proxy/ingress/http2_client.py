@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from knarr.rpc.http2.frames import ErrorCode, H2StreamError
-from knarr.rpc.http2.headers import RESPONSE, trailers
-from proxy.ingress.exchange import Exchange
-from proxy.ingress.headers import value_of
-from proxy.ingress.http2.fields import Head, response_block, trailers_block
-from proxy.ingress.http2.session import Session
-from proxy.ingress.http2.streams import Stream
-from proxy.ingress.messages import (
+from knarr.proxy.ingress.exchange import Exchange
+from knarr.proxy.ingress.headers import value_of
+from knarr.proxy.ingress.http2.fields import Head, response_block, trailers_block
+from knarr.proxy.ingress.http2.session import Session
+from knarr.proxy.ingress.http2.streams import Stream
+from knarr.proxy.ingress.messages import (
     WITHOUT_BODY,
     LocalResponse,
     Request,
@@ -20,7 +18,9 @@ from proxy.ingress.messages import (
     response_fields,
     validate_request,
 )
-from proxy.ingress.state import Listener, ServerState
+from knarr.proxy.ingress.state import Listener, ServerState
+from knarr.rpc.http2.frames import ErrorCode, H2StreamError
+from knarr.rpc.http2.headers import RESPONSE, trailers
 
 if TYPE_CHECKING:
     import asyncio

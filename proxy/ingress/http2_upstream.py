@@ -5,12 +5,12 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any
 
+from knarr.proxy.ingress.headers import value_of
+from knarr.proxy.ingress.http2.fields import Head, request_block
+from knarr.proxy.ingress.http2.session import STREAMS_MAX, Session
+from knarr.proxy.ingress.http2.streams import Stream
+from knarr.proxy.ingress.messages import WITHOUT_BODY, Response, request_fields
 from knarr.rpc.http2.frames import ErrorCode, H2StreamError
-from proxy.ingress.headers import value_of
-from proxy.ingress.http2.fields import Head, request_block
-from proxy.ingress.http2.session import STREAMS_MAX, Session
-from proxy.ingress.http2.streams import Stream
-from proxy.ingress.messages import WITHOUT_BODY, Response, request_fields
 
 ATTEMPTS_MAX = 8
 """The maximum number of connection attempts that one request waits for."""

@@ -1,14 +1,14 @@
 """Translate Ingresses and their annotations into the routing table. Pure.
 
-``control.api.networking.precedence`` defines the order of the routes.
+``knarr.control.api.networking.precedence`` defines the order of the routes.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from control.api import meta
-from control.api.networking.hostnames import patterns_of
-from control.api.networking.ingress_annotations import NGINX, AccessError, access_of, is_switched_on
-from control.api.networking.precedence import (
+from knarr.control.api import meta
+from knarr.control.api.networking.hostnames import patterns_of
+from knarr.control.api.networking.ingress_annotations import NGINX, AccessError, access_of, is_switched_on
+from knarr.control.api.networking.precedence import (
     REWRITE,
     IngressPath,
     backend_protocol,
@@ -16,9 +16,9 @@ from control.api.networking.precedence import (
     ordered_paths,
     served_ingresses,
 )
-from protos.k8s.core_v1_pb2 import Secret, Service, ServicePort
-from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressClass
-from proxy.ingress.plan import INGRESS_SERVICE, Plan, Planner, is_http_service, pem_of
+from knarr.protos.k8s.core_v1_pb2 import Secret, Service, ServicePort
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressClass
+from knarr.proxy.ingress.plan import INGRESS_SERVICE, Plan, Planner, is_http_service, pem_of
 
 HTTPS = "https"
 """The name of the service port for TLS; all other ports are for plain HTTP."""

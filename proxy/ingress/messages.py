@@ -6,7 +6,7 @@ from functools import lru_cache
 from http import HTTPStatus
 from typing import NamedTuple
 
-from proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders, header, split_lines, value_of
+from knarr.proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders, header, split_lines, value_of
 
 SWITCHING = 101
 WITHOUT_BODY = frozenset((204, 304))

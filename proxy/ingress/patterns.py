@@ -13,10 +13,10 @@ from collections.abc import Callable
 from functools import lru_cache
 from types import FrameType
 
-from control.api.formats.patterns import PatternError
-from control.api.networking.route_patterns import compile_route_pattern
+from knarr.control.api.formats.patterns import PatternError
+from knarr.control.api.networking.route_patterns import compile_route_pattern
 
-log = logging.getLogger("proxy.ingress")
+log = logging.getLogger("knarr.proxy.ingress")
 
 MATCH_S = 0.02
 """The CPU time limit of one match, in seconds. Reasonable expressions take microseconds."""

@@ -8,7 +8,7 @@
 
     route = {"hostname": pattern, "match", "backends": [{"target", "weight", "filters"}], "access", "timeout_s"}
 
-A router serves one port of a Service, at all of its addresses. ``control.api.networking.hostnames`` defines the
+A router serves one port of a Service, at all of its addresses. ``knarr.control.api.networking.hostnames`` defines the
 patterns. ``match`` has the form of the Gateway API's ``HTTPRouteMatch``, with the further path type
 ``RegularExpressionPrefix``. ``filters.py`` describes the filters, and ``access.py`` the access rules. Only ``backends``
 is required in a route.
@@ -17,15 +17,15 @@ is required in a route.
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Protocol
 
-from control.api import meta
-from control.api.gateway.names import is_gateway_service
-from control.api.networking.ingress import NAME, NAMESPACE
-from control.api.networking.precedence import H2C, find_port
+from knarr.control.api import meta
+from knarr.control.api.gateway.names import is_gateway_service
+from knarr.control.api.networking.ingress import NAME, NAMESPACE
+from knarr.control.api.networking.precedence import H2C, find_port
 from knarr.linux.host_access import shift_port
-from protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.planning.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
-from proxy.userspace.sockets import is_host_local
+from knarr.protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.planning.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
+from knarr.proxy.userspace.sockets import is_host_local
 
 INGRESS_SERVICE = f"{NAMESPACE}/{NAME}"
 

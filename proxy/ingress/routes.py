@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import parse_qsl
 
-from control.api.networking import hostnames
-from proxy.ingress import paths
-from proxy.ingress.access import Access
-from proxy.ingress.filters import Filter, make_filter
-from proxy.ingress.messages import Request
-from proxy.ingress.patterns import compile_pattern
+from knarr.control.api.networking import hostnames
+from knarr.proxy.ingress import paths
+from knarr.proxy.ingress.access import Access
+from knarr.proxy.ingress.filters import Filter, make_filter
+from knarr.proxy.ingress.messages import Request
+from knarr.proxy.ingress.patterns import compile_pattern
 
 HOSTS_MAX = 1024
 """The number of Host headers whose routes are cached."""

@@ -1,4 +1,4 @@
-"""The HTTP server's process, which gets its configuration from its parent. ``python -m proxy.ingress.server FD``
+"""The HTTP server's process, which gets its configuration from its parent. ``python -m knarr.proxy.ingress.server FD``
 
 ``watch.py`` sends plans over a socket pair, one JSON object per line. Each replaces the one before. ``plan.py``
 describes the format; with ``"shared": true``, other processes of this program may listen on the same addresses.
@@ -28,12 +28,12 @@ from typing import Any
 import uvloop
 
 from knarr.processes.process import raise_open_file_limit
-from proxy.ingress.certificates import Certificates
-from proxy.ingress.client import ClientConnection
-from proxy.ingress.state import Listener, ServerState
-from proxy.userspace.sockets import BACKLOG, listen
+from knarr.proxy.ingress.certificates import Certificates
+from knarr.proxy.ingress.client import ClientConnection
+from knarr.proxy.ingress.state import Listener, ServerState
+from knarr.proxy.userspace.sockets import BACKLOG, listen
 
-log = logging.getLogger("proxy.ingress")
+log = logging.getLogger("knarr.proxy.ingress")
 
 GRACE_S = 5.0
 """How long running requests may take before the process exits, seconds."""
@@ -161,7 +161,7 @@ async def serve(channel: socket.socket) -> None:
 
 def main() -> None:
     """Serve the plans that arrive on the socket whose descriptor is the argument."""
-    parser = argparse.ArgumentParser(prog="python -m proxy.ingress.server", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m knarr.proxy.ingress.server", description=__doc__)
     parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
     options = parser.parse_args()
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")

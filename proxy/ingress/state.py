@@ -8,10 +8,10 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol
 
-from proxy.ingress.access import Access
-from proxy.ingress.routes import Router
-from proxy.ingress.upstream import Pool
-from proxy.planning.balancer import Backend, Balancer, Policy
+from knarr.proxy.ingress.access import Access
+from knarr.proxy.ingress.routes import Router
+from knarr.proxy.ingress.upstream import Pool
+from knarr.proxy.planning.balancer import Backend, Balancer, Policy
 
 IDLE_S = 75.0
 """How long a client's connection may be idle between requests, or within a request head, in seconds."""

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from proxy.ingress.headers import ResponseHeaders, extract_block
-from proxy.ingress.messages import CHUNKED, LAST_CHUNK, SWITCHING, WITHOUT_BODY, Response, chunk, request_head
-from proxy.userspace.sockets import is_host_local, keep_alive
+from knarr.proxy.ingress.headers import ResponseHeaders, extract_block
+from knarr.proxy.ingress.messages import CHUNKED, LAST_CHUNK, SWITCHING, WITHOUT_BODY, Response, chunk, request_head
+from knarr.proxy.userspace.sockets import is_host_local, keep_alive
 
 if TYPE_CHECKING:
-    from proxy.ingress.http2_upstream import Call, Http2Pool
+    from knarr.proxy.ingress.http2_upstream import Call, Http2Pool
 
 CONNECT_TIMEOUT_S = 5.0
 """How long a backend may take to accept a connection before the next one is tried, in seconds."""
@@ -199,7 +199,7 @@ class Pool:
     @cached_property
     def _shared(self) -> "Http2Pool":
         """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
-        from proxy.ingress.http2_upstream import Http2Pool
+        from knarr.proxy.ingress.http2_upstream import Http2Pool
 
         return Http2Pool(_open)
 

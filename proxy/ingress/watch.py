@@ -8,24 +8,24 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from control.api import meta
-from control.api.gateway import names
-from control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
-from control.api.networking.ingress import TLS_SECRET, is_served, secrets_of
-from control.client import Client, Informer
-from control.client.custom import CustomInformers
 from knarr.concurrency.tasks import start_task
+from knarr.control.api import meta
+from knarr.control.api.gateway import names
+from knarr.control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
+from knarr.control.api.networking.ingress import TLS_SECRET, is_served, secrets_of
+from knarr.control.client import Client, Informer
+from knarr.control.client.custom import CustomInformers
 from knarr.linux.host_access import lowest_host_port
-from protos.k8s.core_v1_pb2 import Namespace, Secret
-from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
-from proxy.ingress.addresses import Addresses
-from proxy.ingress.gateways import add_gateways
-from proxy.ingress.ingresses import add_ingresses
-from proxy.ingress.plan import Directory, Plan, Planner
-from proxy.ingress.workers import Workers
+from knarr.protos.k8s.core_v1_pb2 import Namespace, Secret
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
+from knarr.proxy.ingress.addresses import Addresses
+from knarr.proxy.ingress.gateways import add_gateways
+from knarr.proxy.ingress.ingresses import add_ingresses
+from knarr.proxy.ingress.plan import Directory, Plan, Planner
+from knarr.proxy.ingress.workers import Workers
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 log = logging.getLogger(__name__)
 

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from knarr.processes.subprocesses import wait_for_exit
-from proxy.ingress.plan import Plan
-from proxy.userspace.worker_pool import CpuMonitor, start_worker
+from knarr.proxy.ingress.plan import Plan
+from knarr.proxy.userspace.worker_pool import CpuMonitor, start_worker
 
 log = logging.getLogger(__name__)
 
@@ -26,7 +26,7 @@ class Worker:
     """A process and its last plan. Its ``load`` is the share of a CPU that it uses."""
 
     def __init__(self, on_line: Callable[["Worker", str], None]) -> None:
-        self.process, self._socket = start_worker("proxy.ingress.server")
+        self.process, self._socket = start_worker("knarr.proxy.ingress.server")
         self.ending = asyncio.create_task(wait_for_exit(self.process))
         self.load = IDLE  # until its first report
         self._plan: Plan = {}

@@ -75,10 +75,10 @@ from knarr.linux import nft
 from knarr.linux.netlink import Request
 from knarr.linux.privileges import PRIVILEGES
 from knarr.network import ranges
-from proxy.hosts.lan import owner_of
-from proxy.planning.balancer import Backend, Policy
-from proxy.planning.services import Listener
-from proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
+from knarr.proxy.hosts.lan import owner_of
+from knarr.proxy.planning.balancer import Backend, Policy
+from knarr.proxy.planning.services import Listener
+from knarr.proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
 
 PRIORITY_OFFSET = 5
 """How far before the usual priority these chains run: Docker's and the host ports' rules also match local addresses."""

@@ -17,9 +17,19 @@ from knarr.linux import bridges, conntrack, forwarding, nft
 from knarr.linux.conntrack import End
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.packetlog import PacketLog
-from proxy.kernel.nflog import FirstConnection, NoResponse, parse_packet
-from proxy.kernel.rules import COUNTS, FRESH, Counts, ListenerRules, add, create, decode_count_key, log_group, remove
-from proxy.planning.services import Listener
+from knarr.proxy.kernel.nflog import FirstConnection, NoResponse, parse_packet
+from knarr.proxy.kernel.rules import (
+    COUNTS,
+    FRESH,
+    Counts,
+    ListenerRules,
+    add,
+    create,
+    decode_count_key,
+    log_group,
+    remove,
+)
+from knarr.proxy.planning.services import Listener
 
 log = logging.getLogger(__name__)
 

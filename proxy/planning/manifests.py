@@ -10,12 +10,12 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from control.api import meta
-from control.api.codec import DecodeError, from_yaml_documents
+from knarr.control.api import meta
+from knarr.control.api.codec import DecodeError, from_yaml_documents
 from knarr.formats.text import decode_text
-from protos.k8s.core_v1_pb2 import Endpoints, Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.planning.services import Listener, plan_listeners, service_of
+from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.planning.services import Listener, plan_listeners, service_of
 
 log = logging.getLogger(__name__)
 

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from knarr.network import ranges
-from protos.k8s.core_v1_pb2 import Endpoints, Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.planning.services import Listener, Place, plan_listeners, plan_outside
+from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.planning.services import Listener, Place, plan_listeners, plan_outside
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,13 +10,13 @@ from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING
 
-from protos.k8s.core_v1_pb2 import Endpoints, Service, ServicePort
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.planning.balancer import Backend, Policy
+from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service, ServicePort
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.planning.balancer import Backend, Policy
 
 if TYPE_CHECKING:
-    from protos.k8s.core_v1_pb2 import EndpointPort, ObjectReference
-    from protos.k8s.discovery_v1_pb2 import EndpointPort as SliceEndpointPort
+    from knarr.protos.k8s.core_v1_pb2 import EndpointPort, ObjectReference
+    from knarr.protos.k8s.discovery_v1_pb2 import EndpointPort as SliceEndpointPort
 
 SERVICE_LABEL = "kubernetes.io/service-name"
 """Names the service that an EndpointSlice belongs to."""

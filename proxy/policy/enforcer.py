@@ -9,16 +9,16 @@ from dataclasses import replace
 from functools import reduce
 from typing import Any
 
-from control.api.networking.isolation import Isolation, isolate
-from control.client import Client, Informer
+from knarr.control.api.networking.isolation import Isolation, isolate
+from knarr.control.client import Client, Informer
 from knarr.network import ranges
-from protos.k8s.core_v1_pb2 import Namespace, Node, Pod
-from protos.k8s.networking_v1_pb2 import NetworkPolicy
-from proxy.firewall import table_of
-from proxy.planning.balancer import Backend
-from proxy.planning.services import Listener
-from proxy.policy.packetfilter import PacketFilter
-from proxy.policy.ruleset import Closed
+from knarr.protos.k8s.core_v1_pb2 import Namespace, Node, Pod
+from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
+from knarr.proxy.firewall import table_of
+from knarr.proxy.planning.balancer import Backend
+from knarr.proxy.planning.services import Listener
+from knarr.proxy.policy.packetfilter import PacketFilter
+from knarr.proxy.policy.ruleset import Closed
 
 LOOPBACK = "127.0.0.0/8"
 

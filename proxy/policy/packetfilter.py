@@ -5,12 +5,12 @@ import logging
 from collections.abc import Sequence
 from ipaddress import IPv4Network
 
-from control.api.networking.isolation import Isolation
+from knarr.control.api.networking.isolation import Isolation
 from knarr.linux import bridges, conntrack, nft
 from knarr.linux.conntrack import Connection
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.network import ranges
-from proxy.policy.ruleset import ANY, PROTOCOLS, Closed, cut_mark, replace_table
+from knarr.proxy.policy.ruleset import ANY, PROTOCOLS, Closed, cut_mark, replace_table
 
 log = logging.getLogger(__name__)
 

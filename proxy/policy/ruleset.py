@@ -27,11 +27,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from zlib import crc32
 
-from control.api.networking.isolation import PORT_MAX, Isolation, Opening
+from knarr.control.api.networking.isolation import PORT_MAX, Isolation, Opening
 from knarr.linux import nft
 from knarr.linux.netlink import Request
 from knarr.network.ranges import Ranges
-from proxy.policy.table import Rule, Table
+from knarr.proxy.policy.table import Rule, Table
 
 ANY = "0.0.0.0"
 PROTOCOLS = {"TCP": 6, "UDP": 17, "SCTP": 132}

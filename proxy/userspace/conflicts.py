@@ -5,12 +5,12 @@ import errno
 import os
 from collections.abc import Callable
 
-from control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE
-from control.client.events import EventRecorder
+from knarr.control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE
+from knarr.control.client.events import EventRecorder
 from knarr.linux.port_holder import Holder, find_holder
-from protos.k8s.core_v1_pb2 import Service
-from proxy.userspace.redirects import PROTOCOLS
-from proxy.userspace.sockets import host_port
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.proxy.userspace.redirects import PROTOCOLS
+from knarr.proxy.userspace.sockets import host_port
 
 IN_USE = os.strerror(errno.EADDRINUSE)
 

@@ -16,13 +16,13 @@ from typing import Any
 
 from knarr.linux.conntrack import End
 from knarr.network import ranges
-from proxy.kernel.rules import Counts
-from proxy.planning.services import Listener
-from proxy.policy.ruleset import PROTOCOLS
-from proxy.userspace.conflicts import Report
-from proxy.userspace.redirects import Redirects
-from proxy.userspace.sockets import host_port
-from proxy.userspace.worker_pool import Workers
+from knarr.proxy.kernel.rules import Counts
+from knarr.proxy.planning.services import Listener
+from knarr.proxy.policy.ruleset import PROTOCOLS
+from knarr.proxy.userspace.conflicts import Report
+from knarr.proxy.userspace.redirects import Redirects
+from knarr.proxy.userspace.sockets import host_port
+from knarr.proxy.userspace.worker_pool import Workers
 
 log = logging.getLogger(__name__)
 

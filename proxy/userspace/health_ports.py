@@ -10,8 +10,8 @@ import socket
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from proxy.userspace.conflicts import Report
-from proxy.userspace.sockets import host_port, listen
+from knarr.proxy.userspace.conflicts import Report
+from knarr.proxy.userspace.sockets import host_port, listen
 
 log = logging.getLogger(__name__)
 

@@ -33,8 +33,8 @@ from knarr.linux import redirects as table
 from knarr.linux.firewall import kernel
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.redirects import REFUSE, Content, Endpoint
-from proxy.hosts import routes
-from proxy.userspace.sockets import is_free, is_host_local
+from knarr.proxy.hosts import routes
+from knarr.proxy.userspace.sockets import is_free, is_host_local
 
 log = logging.getLogger(__name__)
 

@@ -20,10 +20,10 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from proxy.planning.balancer import Balancer, Slot
-from proxy.userspace.reactor import Reactor, Timer
-from proxy.userspace.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
-from proxy.userspace.splice import Pipe, PipePool
+from knarr.proxy.planning.balancer import Balancer, Slot
+from knarr.proxy.userspace.reactor import Reactor, Timer
+from knarr.proxy.userspace.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
+from knarr.proxy.userspace.splice import Pipe, PipePool
 
 BUFFER_BYTES = 64 << 10
 """The size of one read. All connections share the buffer: it is empty again before the next event is handled."""

@@ -12,10 +12,10 @@ import socket
 from collections import OrderedDict
 from typing import Any
 
-from proxy.planning.balancer import Balancer, Slot
-from proxy.userspace.reactor import Timer
-from proxy.userspace.sockets import IP_FREEBIND, IP_PKTINFO, Networks, admits, family_of, mark_for_firewall
-from proxy.userspace.tcp import DataPath
+from knarr.proxy.planning.balancer import Balancer, Slot
+from knarr.proxy.userspace.reactor import Timer
+from knarr.proxy.userspace.sockets import IP_FREEBIND, IP_PKTINFO, Networks, admits, family_of, mark_for_firewall
+from knarr.proxy.userspace.tcp import DataPath
 
 IDLE_S = 120.0
 """How long a flow may be idle before it ends, in seconds. conntrack uses the same time for a stream of datagrams."""

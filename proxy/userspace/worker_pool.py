@@ -190,7 +190,7 @@ class Workers:
         return [*([self._first] if self._first else []), *self._others]
 
     async def _start(self) -> Worker:
-        process, channel = start_worker("proxy.worker")
+        process, channel = start_worker("knarr.proxy.worker")
         reader, writer = await asyncio.open_connection(sock=channel, limit=LINE_BYTES_MAX)
         log.info("data plane started", extra={"worker_pid": process.pid})
         worker = Worker(process, reader, writer)

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from typing import Any
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.auth.store import AuthStore
-from raftstore.auth.tokens import Tokens
-from raftstore.command import Kind
-from raftstore.errors import AuthFailed
-from raftstore.mvcc.store import Write
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.auth.store import AuthStore
+from knarr.raftstore.auth.tokens import Tokens
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import AuthFailed
+from knarr.raftstore.mvcc.store import Write
 
 Handler = Callable[[Any, Write], Any]
 

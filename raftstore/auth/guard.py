@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.auth.store import AuthStore
-from raftstore.command import Kind
-from raftstore.errors import EtcdError
-from raftstore.identity import CLUSTER, Identity
-from raftstore.lease import Lease, Lessor
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.auth.store import AuthStore
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import EtcdError
+from knarr.raftstore.identity import CLUSTER, Identity
+from knarr.raftstore.lease import Lease, Lessor
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

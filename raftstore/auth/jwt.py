@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from knarr.formats import jwt
 from knarr.formats.jwt import Signer
-from raftstore.errors import CannotSign
-from raftstore.identity import Identity
+from knarr.raftstore.errors import CannotSign
+from knarr.raftstore.identity import Identity
 
 TTL_S = 300.0
 

@@ -7,9 +7,9 @@ user with the role ``root`` may do everything. The user ``root`` must have that 
 import hashlib
 from collections.abc import Iterable
 
-from protos.etcd.auth_pb2 import Permission, Role, User
-from raftstore.auth.ranges import Interval, Ranges, interval
-from raftstore.errors import (
+from knarr.protos.etcd.auth_pb2 import Permission, Role, User
+from knarr.raftstore.auth.ranges import Interval, Ranges, interval
+from knarr.raftstore.errors import (
     AuthNotEnabled,
     InvalidAuthManagement,
     OldAuthRevision,
@@ -26,8 +26,8 @@ from raftstore.errors import (
     UserExists,
     UserNotFound,
 )
-from raftstore.identity import Identity
-from raftstore.mvcc.backend import Backend
+from knarr.raftstore.identity import Identity
+from knarr.raftstore.mvcc.backend import Backend
 
 ROOT = "root"
 """The name of the user and of the role that may do everything."""

@@ -5,7 +5,7 @@ import string
 from collections.abc import Callable
 from typing import Protocol
 
-from raftstore.identity import Identity
+from knarr.raftstore.identity import Identity
 
 SIMPLE_TTL_S = 300.0
 """Time without use after which a simple token expires, in seconds."""

@@ -19,9 +19,9 @@ from typing import Any
 import lmdb
 
 from knarr.processes.metrics import Histogram
+from knarr.raftstore.errors import DiskFull, InvariantBroken, StorageError, check
+from knarr.raftstore.mvcc.revision import Rev, from_key, to_key
 from knarr.storage.files import sync_directory
-from raftstore.errors import DiskFull, InvariantBroken, StorageError, check
-from raftstore.mvcc.revision import Rev, from_key, to_key
 
 _NO_FACT = b""
 _PIECE_RECORDS = 64

@@ -7,7 +7,7 @@ corruption and bugs, not deliberate forgery.
 
 from zlib import crc32
 
-from raftstore.mvcc.revision import Rev
+from knarr.raftstore.mvcc.revision import Rev
 
 _MASK = (1 << 64) - 1
 _SPREAD = 0x9E3779B97F4A7C15  # the golden ratio, which gives adjacent revisions very different factors

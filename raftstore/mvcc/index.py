@@ -8,8 +8,8 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from itertools import islice
 
-from raftstore.mvcc.revision import Rev, is_tombstone, main_of, pack
-from raftstore.mvcc.sorted_keys import SortedKeys
+from knarr.raftstore.mvcc.revision import Rev, is_tombstone, main_of, pack
+from knarr.raftstore.mvcc.sorted_keys import SortedKeys
 
 Revs = tuple[Rev, ...] | list[Rev]
 _SHORT = 4

@@ -8,9 +8,9 @@ from collections.abc import Callable, Generator, Iterable
 from functools import lru_cache
 from typing import Any
 
-from protos.etcd.kv_pb2 import KeyValue
-from protos.etcd.rpc_pb2 import RangeRequest, RangeResponse
-from raftstore.mvcc.store import Store
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.protos.etcd.rpc_pb2 import RangeRequest, RangeResponse
+from knarr.raftstore.mvcc.store import Store
 
 LONG_KEYS = 8192
 """A range that may hold more keys than this is read in slices."""

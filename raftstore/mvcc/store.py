@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import NamedTuple
 
-from protos.etcd.kv_pb2 import KeyValue
-from raftstore.errors import Compacted, FutureRevision
-from raftstore.mvcc import digest
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.index import KeyIndex
-from raftstore.mvcc.revision import Rev, is_tombstone, main_of, pack
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.raftstore.errors import Compacted, FutureRevision
+from knarr.raftstore.mvcc import digest
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.index import KeyIndex
+from knarr.raftstore.mvcc.revision import Rev, is_tombstone, main_of, pack
 
 COMPACTION_STEP = 1000
 """Limit of keys examined and of records removed in one step of a compaction, which takes some milliseconds."""

@@ -4,8 +4,8 @@ import operator
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from protos.etcd.kv_pb2 import KeyValue
-from protos.etcd.rpc_pb2 import (
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.protos.etcd.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
     DeleteRangeResponse,
@@ -16,9 +16,9 @@ from protos.etcd.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from raftstore.errors import Compacted, FutureRevision, KeyNotFound, LeaseNotFound
-from raftstore.mvcc.range import read_range
-from raftstore.mvcc.store import Store, Write
+from knarr.raftstore.errors import Compacted, FutureRevision, KeyNotFound, LeaseNotFound
+from knarr.raftstore.mvcc.range import read_range
+from knarr.raftstore.mvcc.store import Store, Write
 
 
 class Branch(NamedTuple):

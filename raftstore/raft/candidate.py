@@ -2,10 +2,10 @@
 
 from typing import ClassVar
 
-from raftstore.raft.core import Core, Role, RoleState
-from raftstore.raft.message import Message, MsgApp, MsgHeartbeat, MsgSnap, MsgVote, MsgVoteResp
-from raftstore.raft.quorum import Vote
-from raftstore.raft.types import MemberId
+from knarr.raftstore.raft.core import Core, Role, RoleState
+from knarr.raftstore.raft.message import Message, MsgApp, MsgHeartbeat, MsgSnap, MsgVote, MsgVoteResp
+from knarr.raftstore.raft.quorum import Vote
+from knarr.raftstore.raft.types import MemberId
 
 
 class Candidate(RoleState):

@@ -12,8 +12,8 @@ from enum import IntEnum
 from struct import Struct, error
 from typing import NamedTuple
 
-from raftstore.raft.errors import ConfChangeRefused
-from raftstore.raft.types import ConfState, Entry, EntryKind, HardState, MemberId
+from knarr.raftstore.raft.errors import ConfChangeRefused
+from knarr.raftstore.raft.types import ConfState, Entry, EntryKind, HardState, MemberId
 
 _HEAD = Struct("<BH")
 _STEP = Struct("<BQ")

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, ClassVar
 
-from raftstore.errors import NoLeader
-from raftstore.raft.log import RaftLog
-from raftstore.raft.message import Message, MsgAppResp, MsgVote, MsgVoteResp
-from raftstore.raft.quorum import JointQuorum
-from raftstore.raft.types import ConfState, EntryKind, HardState, Index, MemberId, ReadState, Snapshot, Term
+from knarr.raftstore.errors import NoLeader
+from knarr.raftstore.raft.log import RaftLog
+from knarr.raftstore.raft.message import Message, MsgAppResp, MsgVote, MsgVoteResp
+from knarr.raftstore.raft.quorum import JointQuorum
+from knarr.raftstore.raft.types import ConfState, EntryKind, HardState, Index, MemberId, ReadState, Snapshot, Term
 
 Proposal = tuple[bytes, EntryKind]
 

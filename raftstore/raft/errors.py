@@ -8,7 +8,7 @@ They belong to the tree in ``raftstore/errors.py``, so that the table in ``serve
     FailedPrecondition  ── ConfChangeRefused
 """
 
-from raftstore.errors import FailedPrecondition, TooManyRequests
+from knarr.raftstore.errors import FailedPrecondition, TooManyRequests
 
 
 class ProposalDropped(TooManyRequests):

@@ -6,9 +6,9 @@ A candidate that receives a message from the elected leader becomes a follower, 
 from collections.abc import Sequence
 from typing import ClassVar
 
-from raftstore.errors import check
-from raftstore.raft.core import Proposal, Role, RoleState
-from raftstore.raft.message import (
+from knarr.raftstore.errors import check
+from knarr.raftstore.raft.core import Proposal, Role, RoleState
+from knarr.raftstore.raft.message import (
     MsgApp,
     MsgAppResp,
     MsgHeartbeat,
@@ -19,7 +19,7 @@ from raftstore.raft.message import (
     MsgSnap,
     MsgTimeoutNow,
 )
-from raftstore.raft.types import Index, MemberId, ReadState
+from knarr.raftstore.raft.types import Index, MemberId, ReadState
 
 
 class Follower(RoleState):

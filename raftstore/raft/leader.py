@@ -7,12 +7,12 @@ message per follower.
 from collections.abc import Sequence
 from typing import ClassVar
 
-from raftstore.errors import check
-from raftstore.raft.confchange import ConfChange
-from raftstore.raft.core import Core, Proposal, ReadOption, Role, RoleState
-from raftstore.raft.errors import ConfChangeRefused, ProposalDropped
-from raftstore.raft.log import ENTRY_OVERHEAD_BYTES
-from raftstore.raft.message import (
+from knarr.raftstore.errors import check
+from knarr.raftstore.raft.confchange import ConfChange
+from knarr.raftstore.raft.core import Core, Proposal, ReadOption, Role, RoleState
+from knarr.raftstore.raft.errors import ConfChangeRefused, ProposalDropped
+from knarr.raftstore.raft.log import ENTRY_OVERHEAD_BYTES
+from knarr.raftstore.raft.message import (
     Message,
     MsgApp,
     MsgAppResp,
@@ -24,9 +24,9 @@ from raftstore.raft.message import (
     MsgSnap,
     MsgTimeoutNow,
 )
-from raftstore.raft.progress import Inflights, Progress, ProgressState
-from raftstore.raft.read import PendingRead, ReadQueue
-from raftstore.raft.types import Entry, EntryKind, Index, MemberId, ReadState
+from knarr.raftstore.raft.progress import Inflights, Progress, ProgressState
+from knarr.raftstore.raft.read import PendingRead, ReadQueue
+from knarr.raftstore.raft.types import Entry, EntryKind, Index, MemberId, ReadState
 
 
 class Leader(RoleState):

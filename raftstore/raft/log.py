@@ -11,8 +11,8 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from operator import attrgetter
 
-from raftstore.errors import check
-from raftstore.raft.types import Entry, EntryKind, Index, Term
+from knarr.raftstore.errors import check
+from knarr.raftstore.raft.types import Entry, EntryKind, Index, Term
 
 ENTRY_OVERHEAD_BYTES = 24
 """Size added to an entry's data wherever the size of entries is counted."""

@@ -6,7 +6,7 @@ lose, delay and reorder messages. It may duplicate all but ``MsgProp``, whose co
 
 from dataclasses import dataclass
 
-from raftstore.raft.types import Entry, EntryKind, Index, MemberId, Snapshot, Term
+from knarr.raftstore.raft.types import Entry, EntryKind, Index, MemberId, Snapshot, Term
 
 
 @dataclass(slots=True)

@@ -27,14 +27,14 @@ two quorums that elect them share a voter.
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from raftstore.errors import BadLeaderTransferee, NotLeader, check
-from raftstore.raft.candidate import Candidate, PreCandidate
-from raftstore.raft.confchange import ConfChange
-from raftstore.raft.core import Config, Core, ReadOption, Role
-from raftstore.raft.follower import Follower
-from raftstore.raft.leader import Leader
-from raftstore.raft.log import RaftLog
-from raftstore.raft.message import (
+from knarr.raftstore.errors import BadLeaderTransferee, NotLeader, check
+from knarr.raftstore.raft.candidate import Candidate, PreCandidate
+from knarr.raftstore.raft.confchange import ConfChange
+from knarr.raftstore.raft.core import Config, Core, ReadOption, Role
+from knarr.raftstore.raft.follower import Follower
+from knarr.raftstore.raft.leader import Leader
+from knarr.raftstore.raft.log import RaftLog
+from knarr.raftstore.raft.message import (
     Message,
     MsgApp,
     MsgAppResp,
@@ -43,8 +43,18 @@ from raftstore.raft.message import (
     MsgVote,
     MsgVoteResp,
 )
-from raftstore.raft.progress import Progress
-from raftstore.raft.types import ConfState, Entry, EntryKind, HardState, Index, MemberId, ReadState, Snapshot, Term
+from knarr.raftstore.raft.progress import Progress
+from knarr.raftstore.raft.types import (
+    ConfState,
+    Entry,
+    EntryKind,
+    HardState,
+    Index,
+    MemberId,
+    ReadState,
+    Snapshot,
+    Term,
+)
 
 __all__ = ["Config", "Node", "ReadOption", "Ready", "Role"]
 

@@ -12,8 +12,8 @@
 from collections import deque
 from enum import Enum
 
-from raftstore.errors import check
-from raftstore.raft.types import Index
+from knarr.raftstore.errors import check
+from knarr.raftstore.raft.types import Index
 
 
 class ProgressState(Enum):

@@ -9,7 +9,7 @@ commit index.
 from collections import deque
 from dataclasses import dataclass
 
-from raftstore.raft.types import Index, MemberId
+from knarr.raftstore.raft.types import Index, MemberId
 
 
 @dataclass(frozen=True, slots=True)

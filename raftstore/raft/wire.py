@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
-from protos.knarr import raft_pb2 as pb
-from raftstore.raft.message import (
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.raftstore.raft.message import (
     Message,
     MsgApp,
     MsgAppResp,
@@ -18,7 +18,7 @@ from raftstore.raft.message import (
     MsgVote,
     MsgVoteResp,
 )
-from raftstore.raft.types import ConfState, Entry, EntryKind, Snapshot
+from knarr.raftstore.raft.types import ConfState, Entry, EntryKind, Snapshot
 
 
 def encode(m: Message) -> pb.Message:

@@ -2,7 +2,7 @@
 
 ::
 
-    import raftstore.replicated as raftos
+    import knarr.raftstore.replicated as raftos
 
     await raftos.register("127.0.0.1:8000", cluster=["127.0.0.1:8001", "127.0.0.1:8002"])
     await raftos.wait_until_leader("127.0.0.1:8000")
@@ -12,11 +12,11 @@ Each module imports only from those to its left: ``errors, serializers, cryptors
 peers ← replica ← registry ← objects``.
 """
 
-from raftstore.replicated import cryptors, serializers
-from raftstore.replicated.config import config, configure
-from raftstore.replicated.errors import NotALeaderException, OutcomeUnknown, ReplicationError
-from raftstore.replicated.objects import Replicated, ReplicatedDict, ReplicatedList
-from raftstore.replicated.registry import get_leader, register, stop, wait_until_leader
+from knarr.raftstore.replicated import cryptors, serializers
+from knarr.raftstore.replicated.config import config, configure
+from knarr.raftstore.replicated.errors import NotALeaderException, OutcomeUnknown, ReplicationError
+from knarr.raftstore.replicated.objects import Replicated, ReplicatedDict, ReplicatedList
+from knarr.raftstore.replicated.registry import get_leader, register, stop, wait_until_leader
 
 __all__ = [
     "NotALeaderException",

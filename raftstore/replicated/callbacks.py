@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from raftstore.replicated.config import Configuration
+from knarr.raftstore.replicated.config import Configuration
 
 log = logging.getLogger(__name__)
 

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from raftstore.replicated.cryptors import BaseCryptor, default_cryptor
-from raftstore.replicated.errors import Misconfigured
-from raftstore.replicated.serializers import JSONSerializer, Serializer
+from knarr.raftstore.replicated.cryptors import BaseCryptor, default_cryptor
+from knarr.raftstore.replicated.errors import Misconfigured
+from knarr.raftstore.replicated.serializers import JSONSerializer, Serializer
 
 SAMPLE_KEY = b"raftos sample secret key"
 

@@ -8,7 +8,7 @@
     ├── NotRegistered          no node runs in this process, or it has stopped
     └── Misconfigured          a setting or an address is invalid
 
-After its disk has failed, a node fails every request with ``raftstore.errors.StorageError``.
+After its disk has failed, a node fails every request with ``knarr.raftstore.errors.StorageError``.
 """
 
 

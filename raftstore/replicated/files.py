@@ -4,7 +4,7 @@
 
     LOCK             held while the node runs
     checkpoint       all values at one log index, replaced atomically
-    log-<n>/         the log (``raftstore.wal``); the highest n that has a segment is valid
+    log-<n>/         the log (``knarr.raftstore.wal``); the highest n that has a segment is valid
 """
 
 import fcntl
@@ -15,12 +15,12 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.raftstore.errors import StorageError
+from knarr.raftstore.raft.types import Entry, HardState, Index
+from knarr.raftstore.wal.fs import OSFS
+from knarr.raftstore.wal.wal import Identity, Recovered, Wal
 from knarr.storage.files import make_directory, replace_file, sync_directory
-from protos.knarr import raft_pb2 as pb
-from raftstore.errors import StorageError
-from raftstore.raft.types import Entry, HardState, Index
-from raftstore.wal.fs import OSFS
-from raftstore.wal.wal import Identity, Recovered, Wal
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,8 @@ from collections.abc import Hashable, ItemsView, Iterable, KeysView, Mapping, Va
 from copy import deepcopy
 from typing import Any, ClassVar
 
-from raftstore.replicated.registry import active_replica
-from raftstore.replicated.state_machine import Command
+from knarr.raftstore.replicated.registry import active_replica
+from knarr.raftstore.replicated.state_machine import Command
 
 _UNSET = "REPLICATED_DEFAULT"
 _REQUIRED = object()

@@ -12,12 +12,12 @@ from collections.abc import Callable, Mapping
 
 from google.protobuf.message import DecodeError
 
-from protos.knarr import raft_pb2 as pb
-from raftstore.raft import wire
-from raftstore.raft.message import Message
-from raftstore.raft.types import MemberId
-from raftstore.replicated.cryptors import BaseCryptor
-from raftstore.wal.wal import Identity
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.raftstore.raft import wire
+from knarr.raftstore.raft.message import Message
+from knarr.raftstore.raft.types import MemberId
+from knarr.raftstore.replicated.cryptors import BaseCryptor
+from knarr.raftstore.wal.wal import Identity
 
 log = logging.getLogger(__name__)
 

@@ -5,9 +5,9 @@ import logging
 from collections.abc import Generator, Sequence
 from typing import Any
 
-from raftstore.replicated.config import SAMPLE_KEY, config
-from raftstore.replicated.errors import Misconfigured, NotRegistered
-from raftstore.replicated.replica import Replica, parse_address
+from knarr.raftstore.replicated.config import SAMPLE_KEY, config
+from knarr.raftstore.replicated.errors import Misconfigured, NotRegistered
+from knarr.raftstore.replicated.replica import Replica, parse_address
 
 log = logging.getLogger(__name__)
 

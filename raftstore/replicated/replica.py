@@ -15,24 +15,24 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from raftstore.driver import Driver
-from raftstore.errors import InvariantBroken, NoLeader
-from raftstore.raft.errors import ProposalDropped
-from raftstore.raft.log import RaftLog
-from raftstore.raft.message import Message, MsgSnap
-from raftstore.raft.node import Config as CoreConfig
-from raftstore.raft.node import Node as Core
-from raftstore.raft.node import Ready, Role
-from raftstore.raft.types import ConfState, Entry, Index, MemberId, ReadState, Snapshot
-from raftstore.replicated import state_machine
-from raftstore.replicated.callbacks import Callbacks
-from raftstore.replicated.config import Configuration
-from raftstore.replicated.errors import Misconfigured, NotALeaderException, NotRegistered, OutcomeUnknown
-from raftstore.replicated.files import Checkpoint, Files
-from raftstore.replicated.peers import Address, Peers
-from raftstore.replicated.state_machine import Command, StateMachine
-from raftstore.replicated.writes import Writes
-from raftstore.wal.wal import Identity
+from knarr.raftstore.driver import Driver
+from knarr.raftstore.errors import InvariantBroken, NoLeader
+from knarr.raftstore.raft.errors import ProposalDropped
+from knarr.raftstore.raft.log import RaftLog
+from knarr.raftstore.raft.message import Message, MsgSnap
+from knarr.raftstore.raft.node import Config as CoreConfig
+from knarr.raftstore.raft.node import Node as Core
+from knarr.raftstore.raft.node import Ready, Role
+from knarr.raftstore.raft.types import ConfState, Entry, Index, MemberId, ReadState, Snapshot
+from knarr.raftstore.replicated import state_machine
+from knarr.raftstore.replicated.callbacks import Callbacks
+from knarr.raftstore.replicated.config import Configuration
+from knarr.raftstore.replicated.errors import Misconfigured, NotALeaderException, NotRegistered, OutcomeUnknown
+from knarr.raftstore.replicated.files import Checkpoint, Files
+from knarr.raftstore.replicated.peers import Address, Peers
+from knarr.raftstore.replicated.state_machine import Command, StateMachine
+from knarr.raftstore.replicated.writes import Writes
+from knarr.raftstore.wal.wal import Identity
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ other's changes.
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from raftstore.replicated.serializers import Serializer
+from knarr.raftstore.replicated.serializers import Serializer
 
 _ID_BYTES = 8
 

@@ -4,9 +4,9 @@ import asyncio
 from dataclasses import dataclass
 from typing import Any
 
-from raftstore.raft.types import Entry, Index
-from raftstore.replicated import state_machine
-from raftstore.replicated.errors import NotALeaderException
+from knarr.raftstore.raft.types import Entry, Index
+from knarr.raftstore.replicated import state_machine
+from knarr.raftstore.replicated.errors import NotALeaderException
 
 
 @dataclass(frozen=True, slots=True)

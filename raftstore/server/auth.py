@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 from grpc.aio import ServicerContext as Context
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore.auth.passwords import hash_password, matches
-from raftstore.auth.tokens import random_part
-from raftstore.command import Kind
-from raftstore.errors import AuthFailed, NoPasswordUser
-from raftstore.member import Member
-from raftstore.server.calls import unary
-from raftstore.server.identity import identify
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore.auth.passwords import hash_password, matches
+from knarr.raftstore.auth.tokens import random_part
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import AuthFailed, NoPasswordUser
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.calls import unary
+from knarr.raftstore.server.identity import identify
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

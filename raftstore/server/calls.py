@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import grpc
 
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.errors import refuse, to_wire
+from knarr.raftstore.server.identity import identify
 from knarr.rpc.http2 import UnaryCall, fast_path
-from protos.etcd import rpc_pb2 as pb
-from raftstore.command import Kind
-from raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
-from raftstore.member import Member
-from raftstore.server.errors import refuse, to_wire
-from raftstore.server.identity import identify
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -5,12 +5,12 @@ from typing import TypeVar
 import grpc
 from google.protobuf.message import Message
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore.member import Member
-from raftstore.server.calls import unary
-from raftstore.server.forward import call_leader
-from raftstore.server.identity import identify
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.calls import unary
+from knarr.raftstore.server.forward import call_leader
+from knarr.raftstore.server.identity import identify
 
 R = TypeVar("R", bound=Message)
 

@@ -3,11 +3,11 @@
 import asyncio
 import logging
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.command import Kind
-from raftstore.errors import Compacted, EtcdError
-from raftstore.identity import CLUSTER
-from raftstore.member import Member
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import Compacted, EtcdError
+from knarr.raftstore.identity import CLUSTER
+from knarr.raftstore.member import Member
 
 log = logging.getLogger(__name__)
 

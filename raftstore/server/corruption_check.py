@@ -8,17 +8,17 @@ import logging
 
 import grpc
 
-from protos.etcd import rpc_pb2 as pb
-from protos.knarr import raft_pb2, raft_pb2_grpc
-from raftstore.command import Kind
-from raftstore.corruption import Report, suspects
-from raftstore.errors import EtcdError, StorageError
-from raftstore.identity import CLUSTER
-from raftstore.limits import HASH_COMPARE_INTERVAL_S
-from raftstore.member import Member
-from raftstore.peers import await_peer_call, open_peer
-from raftstore.raft.types import MemberId
-from raftstore.server.forward import hash_of
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.knarr import raft_pb2, raft_pb2_grpc
+from knarr.raftstore.command import Kind
+from knarr.raftstore.corruption import Report, suspects
+from knarr.raftstore.errors import EtcdError, StorageError
+from knarr.raftstore.identity import CLUSTER
+from knarr.raftstore.limits import HASH_COMPARE_INTERVAL_S
+from knarr.raftstore.member import Member
+from knarr.raftstore.peers import await_peer_call, open_peer
+from knarr.raftstore.raft.types import MemberId
+from knarr.raftstore.server.forward import hash_of
 
 log = logging.getLogger(__name__)
 

@@ -5,16 +5,16 @@ from collections.abc import AsyncIterator
 
 import grpc
 
-from protos.etcd import election_pb2 as pb
-from protos.etcd import election_pb2_grpc as rpc
-from protos.etcd import rpc_pb2
-from protos.etcd.kv_pb2 import KeyValue
-from raftstore.command import Kind
-from raftstore.errors import EtcdError, MissingLeader, NoElection, NotElected
-from raftstore.member import Member
-from raftstore.server.calls import unary
-from raftstore.server.errors import refuse
-from raftstore.server.queue import Queue, leave
+from knarr.protos.etcd import election_pb2 as pb
+from knarr.protos.etcd import election_pb2_grpc as rpc
+from knarr.protos.etcd import rpc_pb2
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import EtcdError, MissingLeader, NoElection, NotElected
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.calls import unary
+from knarr.raftstore.server.errors import refuse
+from knarr.raftstore.server.queue import Queue, leave
 
 
 class Election(rpc.ElectionServicer):

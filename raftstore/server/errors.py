@@ -5,8 +5,8 @@ from typing import NoReturn
 import grpc
 from grpc import StatusCode
 
-from raftstore import errors
-from raftstore.errors import EtcdError
+from knarr.raftstore import errors
+from knarr.raftstore.errors import EtcdError
 
 WIRE: dict[type[EtcdError], tuple[StatusCode, str]] = {
     errors.EmptyKey: (StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided"),

@@ -9,15 +9,15 @@ from typing import Any, TypeVar
 import grpc
 from google.protobuf.message import Message
 
-from protos.etcd import rpc_pb2 as pb
-from protos.knarr import raft_pb2
-from raftstore import membership_changes
-from raftstore.command import Kind
-from raftstore.corruption import Report
-from raftstore.errors import LeaderChanged, LeaseNotFound, NotLeader, Unimplemented
-from raftstore.member import Member
-from raftstore.peers import await_peer_call
-from raftstore.server.errors import from_wire
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.knarr import raft_pb2
+from knarr.raftstore import membership_changes
+from knarr.raftstore.command import Kind
+from knarr.raftstore.corruption import Report
+from knarr.raftstore.errors import LeaderChanged, LeaseNotFound, NotLeader, Unimplemented
+from knarr.raftstore.member import Member
+from knarr.raftstore.peers import await_peer_call
+from knarr.raftstore.server.errors import from_wire
 
 _ATTEMPTS = 3
 

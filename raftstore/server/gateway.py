@@ -17,13 +17,13 @@ from aiohttp import StreamReader, web
 from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.message import Message
 
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.gateway_paths import RPCS
+from knarr.raftstore.server.http import Pages
+from knarr.raftstore.server.json_values import JsonValues
 from knarr.rpc import http2
 from knarr.rpc.http2 import Aborted
 from knarr.rpc.http2.headers import Head
-from raftstore.member import Member
-from raftstore.server.gateway_paths import RPCS
-from raftstore.server.http import Pages
-from raftstore.server.json_values import JsonValues
 
 _HTTP_STATUS = {
     grpc.StatusCode.CANCELLED: 408,

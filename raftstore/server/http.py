@@ -8,13 +8,13 @@ from aiohttp import web
 from grpc_health.v1 import health_pb2
 
 from knarr.processes.metrics import Text
+from knarr.protos.etcd import election_pb2, lock_pb2
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.errors import EtcdError
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.maintenance import ETCD_VERSION
 from knarr.rpc import http2
 from knarr.rpc.metrics_server import add_call_metrics, methods_of
-from protos.etcd import election_pb2, lock_pb2
-from protos.etcd import rpc_pb2 as pb
-from raftstore.errors import EtcdError
-from raftstore.member import Member
-from raftstore.server.maintenance import ETCD_VERSION
 
 _CLUSTER_VERSION = ETCD_VERSION.rpartition(".")[0]
 

@@ -2,9 +2,9 @@
 
 import grpc
 
-from raftstore.errors import Unauthenticated
-from raftstore.identity import ANONYMOUS, Identity
-from raftstore.member import Member
+from knarr.raftstore.errors import Unauthenticated
+from knarr.raftstore.identity import ANONYMOUS, Identity
+from knarr.raftstore.member import Member
 
 _COMMON_NAME = "x509_common_name"
 

@@ -5,19 +5,19 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 
 import grpc
 
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore import validate
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import EtcdError, Unimplemented
+from knarr.raftstore.member import Member
+from knarr.raftstore.mvcc.range import in_key_order, is_long, read_range, read_slices
+from knarr.raftstore.mvcc.txn import execute_txn
+from knarr.raftstore.server.calls import unary, with_fast_path, write
+from knarr.raftstore.server.errors import refuse
+from knarr.raftstore.server.identity import identify
 from knarr.rpc.http2 import Call, Pieces, UnaryCall
 from knarr.rpc.serving import unimplemented
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore import validate
-from raftstore.command import Kind
-from raftstore.errors import EtcdError, Unimplemented
-from raftstore.member import Member
-from raftstore.mvcc.range import in_key_order, is_long, read_range, read_slices
-from raftstore.mvcc.txn import execute_txn
-from raftstore.server.calls import unary, with_fast_path, write
-from raftstore.server.errors import refuse
-from raftstore.server.identity import identify
 
 _FIRST_CHUNK_KEYS = 10
 _CHUNK_BYTES = 512 * 1024

@@ -5,17 +5,17 @@ from collections.abc import AsyncIterator
 
 import grpc
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore.command import Kind
-from raftstore.errors import EtcdError, LearnerOnly, LeaseTTLTooLarge
-from raftstore.limits import LEASE_TTL_S_MAX
-from raftstore.member import Member
-from raftstore.server.calls import unary
-from raftstore.server.errors import refuse
-from raftstore.server.forward import call_leader
-from raftstore.server.identity import identify
-from raftstore.server.stream_guards import while_running
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import EtcdError, LearnerOnly, LeaseTTLTooLarge
+from knarr.raftstore.limits import LEASE_TTL_S_MAX
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.calls import unary
+from knarr.raftstore.server.errors import refuse
+from knarr.raftstore.server.forward import call_leader
+from knarr.raftstore.server.identity import identify
+from knarr.raftstore.server.stream_guards import while_running
 
 
 class Lease(rpc.LeaseServicer):

@@ -4,14 +4,14 @@ import asyncio
 
 import grpc
 
-from protos.etcd import lock_pb2 as pb
-from protos.etcd import lock_pb2_grpc as rpc
-from protos.etcd import rpc_pb2
-from raftstore.command import Kind
-from raftstore.member import Member
-from raftstore.server.calls import unary
-from raftstore.server.identity import identify
-from raftstore.server.queue import Queue, leave
+from knarr.protos.etcd import lock_pb2 as pb
+from knarr.protos.etcd import lock_pb2_grpc as rpc
+from knarr.protos.etcd import rpc_pb2
+from knarr.raftstore.command import Kind
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.calls import unary
+from knarr.raftstore.server.identity import identify
+from knarr.raftstore.server.queue import Queue, leave
 
 
 class Lock(rpc.LockServicer):

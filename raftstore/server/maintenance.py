@@ -8,16 +8,16 @@ from collections.abc import AsyncIterator, Iterator
 
 import grpc
 
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import DowngradeTargetFormat, EtcdError, InvalidDowngradeTarget, NoDowngrade, NotLeader
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.calls import unary
+from knarr.raftstore.server.errors import refuse
+from knarr.raftstore.server.forward import hash_of
+from knarr.raftstore.server.identity import identify
 from knarr.rpc.serving import unimplemented
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore.command import Kind
-from raftstore.errors import DowngradeTargetFormat, EtcdError, InvalidDowngradeTarget, NoDowngrade, NotLeader
-from raftstore.member import Member
-from raftstore.server.calls import unary
-from raftstore.server.errors import refuse
-from raftstore.server.forward import hash_of
-from raftstore.server.identity import identify
 
 ETCD_VERSION = "3.6.0"
 """The etcd release with which the server is compatible. Clients choose features by it."""

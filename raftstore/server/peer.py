@@ -9,15 +9,15 @@ from typing import NoReturn
 import grpc
 
 from knarr.concurrency.tasks import in_thread
-from protos.knarr import raft_pb2 as pb
-from protos.knarr import raft_pb2_grpc as rpc
-from raftstore import snapshot
-from raftstore.config import PEER_URLS, split_urls
-from raftstore.errors import EtcdError, InvariantBroken
-from raftstore.member import Member
-from raftstore.peers import REMOVED, Traffic
-from raftstore.server.errors import refuse
-from raftstore.server.forward import hash_of, serve_forwarded
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.protos.knarr import raft_pb2_grpc as rpc
+from knarr.raftstore import snapshot
+from knarr.raftstore.config import PEER_URLS, split_urls
+from knarr.raftstore.errors import EtcdError, InvariantBroken
+from knarr.raftstore.member import Member
+from knarr.raftstore.peers import REMOVED, Traffic
+from knarr.raftstore.server.errors import refuse
+from knarr.raftstore.server.forward import hash_of, serve_forwarded
 
 _VERSION = "0.1.0"
 

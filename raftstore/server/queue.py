@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd.kv_pb2 import KeyValue
-from raftstore.command import Kind
-from raftstore.errors import SessionExpired
-from raftstore.member import Member
-from raftstore.mvcc.range import read_range
-from raftstore.server.identity import identify
-from raftstore.server.lease import free_lease_id
-from raftstore.server.stream_guards import while_running
-from raftstore.watch import EncodedEvents, Watcher
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import SessionExpired
+from knarr.raftstore.member import Member
+from knarr.raftstore.mvcc.range import read_range
+from knarr.raftstore.server.identity import identify
+from knarr.raftstore.server.lease import free_lease_id
+from knarr.raftstore.server.stream_guards import while_running
+from knarr.raftstore.watch import EncodedEvents, Watcher
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

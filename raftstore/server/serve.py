@@ -7,13 +7,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
-from knarr.rpc import http2
-from knarr.rpc.serving import TLS, AddressInUse, running
-from knarr.rpc.shared_port import SharedServer
-from protos.etcd import election_pb2_grpc, lock_pb2_grpc, rpc_pb2_grpc
-from protos.knarr import raft_pb2_grpc
-from raftstore.config import Config
-from raftstore.limits import (
+from knarr.protos.etcd import election_pb2_grpc, lock_pb2_grpc, rpc_pb2_grpc
+from knarr.protos.knarr import raft_pb2_grpc
+from knarr.raftstore.config import Config
+from knarr.raftstore.limits import (
     KEEPALIVE_INTERVAL_S,
     KEEPALIVE_TIMEOUT_S,
     PEER_PING_INTERVAL_S,
@@ -21,19 +18,22 @@ from raftstore.limits import (
     PEER_RECEIVE_BYTES_MAX,
     RECEIVE_OVERHEAD_BYTES,
 )
-from raftstore.member import Member, open_member
-from raftstore.server import grpcio_server
-from raftstore.server.auth import Auth
-from raftstore.server.cluster import Cluster
-from raftstore.server.compaction import compact_repeatedly
-from raftstore.server.corruption_check import check_at_start, compare_repeatedly
-from raftstore.server.election import Election
-from raftstore.server.kv import KV
-from raftstore.server.lease import Lease
-from raftstore.server.lock import Lock
-from raftstore.server.maintenance import Maintenance
-from raftstore.server.peer import Raft
-from raftstore.server.watch import add_watch
+from knarr.raftstore.member import Member, open_member
+from knarr.raftstore.server import grpcio_server
+from knarr.raftstore.server.auth import Auth
+from knarr.raftstore.server.cluster import Cluster
+from knarr.raftstore.server.compaction import compact_repeatedly
+from knarr.raftstore.server.corruption_check import check_at_start, compare_repeatedly
+from knarr.raftstore.server.election import Election
+from knarr.raftstore.server.kv import KV
+from knarr.raftstore.server.lease import Lease
+from knarr.raftstore.server.lock import Lock
+from knarr.raftstore.server.maintenance import Maintenance
+from knarr.raftstore.server.peer import Raft
+from knarr.raftstore.server.watch import add_watch
+from knarr.rpc import http2
+from knarr.rpc.serving import TLS, AddressInUse, running
+from knarr.rpc.shared_port import SharedServer
 
 SERVICES = [
     "etcdserverpb.KV",
@@ -63,7 +63,9 @@ async def serve(config: Config) -> None:
         await member.ready()
         server = client_server(member)
         for url in config.listen_metrics_urls:
-            from raftstore.server.http import serving_http  # imported lazily: it is rarely needed and takes 12 MiB
+            from knarr.raftstore.server.http import (
+                serving_http,  # imported lazily: it is rarely needed and takes 12 MiB
+            )
 
             counted = server if isinstance(server, http2.Server) else None
             await stack.enter_async_context(serving_http(member, url, counted))
@@ -136,7 +138,9 @@ def _front_end(member: Member) -> Any:
     if member.config.front_end == "native":
 
         def load_gateway() -> Callable[[], Any]:
-            from raftstore.server.gateway import http_server  # at the first HTTP/1 request, since aiohttp is large
+            from knarr.raftstore.server.gateway import (
+                http_server,  # at the first HTTP/1 request, since aiohttp is large
+            )
 
             return lambda: http_server(member, server)
 

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from raftstore.errors import NoLeader, Stopped
-from raftstore.member import Member
+from knarr.raftstore.errors import NoLeader, Stopped
+from knarr.raftstore.member import Member
 
 _TIMEOUTS = 3
 """Election timeouts without a leader after which a stream ends, as in etcd."""

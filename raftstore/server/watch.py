@@ -12,16 +12,16 @@ from collections.abc import AsyncIterator, Callable, Iterator
 
 import grpc
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
-from raftstore.identity import ANONYMOUS, Identity
-from raftstore.limits import RECEIVE_OVERHEAD_BYTES, WATCH_OUTBOX_BYTES_MAX
-from raftstore.member import Member
-from raftstore.server.calls import requires_leader
-from raftstore.server.errors import refuse, to_wire
-from raftstore.server.identity import identify
-from raftstore.server.stream_guards import while_leader_known, while_running
-from raftstore.watch import EncodedEvents, Watcher, is_empty_range
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
+from knarr.raftstore.identity import ANONYMOUS, Identity
+from knarr.raftstore.limits import RECEIVE_OVERHEAD_BYTES, WATCH_OUTBOX_BYTES_MAX
+from knarr.raftstore.member import Member
+from knarr.raftstore.server.calls import requires_leader
+from knarr.raftstore.server.errors import refuse, to_wire
+from knarr.raftstore.server.identity import identify
+from knarr.raftstore.server.stream_guards import while_leader_known, while_running
+from knarr.raftstore.watch import EncodedEvents, Watcher, is_empty_range
 
 log = logging.getLogger(__name__)
 

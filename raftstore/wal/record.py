@@ -21,7 +21,7 @@ from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
 
-from raftstore.raft.types import Entry, EntryKind, HardState, Index
+from knarr.raftstore.raft.types import Entry, EntryKind, HardState, Index
 
 _HEAD = Struct("<IIIBBxx")
 _HEAD_BODY = Struct("<IIBBxx")

@@ -14,11 +14,11 @@ from time import monotonic
 from typing import NamedTuple
 
 from knarr.processes.metrics import Histogram
-from raftstore.errors import DiskFull, StorageError
-from raftstore.limits import WAL_SEGMENT_BYTES
-from raftstore.raft.types import Entry, HardState, Index
-from raftstore.wal.fs import FS, File
-from raftstore.wal.record import (
+from knarr.raftstore.errors import DiskFull, StorageError
+from knarr.raftstore.limits import WAL_SEGMENT_BYTES
+from knarr.raftstore.raft.types import Entry, HardState, Index
+from knarr.raftstore.wal.fs import FS, File
+from knarr.raftstore.wal.record import (
     Kind,
     Record,
     Scan,

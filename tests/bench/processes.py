@@ -126,7 +126,7 @@ def naming(path: Path) -> dict[int, str]:
 
 
 def short_name(command: str) -> str:
-    """Shorten ``python -m control kubelet --server ...`` to ``kubelet``, and ``/bin/etcd --name ...`` to ``etcd``."""
+    """Shorten ``python -m knarr.control kubelet ...`` to ``kubelet``, and ``/bin/etcd --name ...`` to ``etcd``."""
     words = command.split() or ["?"]
     if "-m" in words:
         module, *arguments = words[words.index("-m") + 1 :]

@@ -11,7 +11,7 @@ from bench.cluster import Cluster, cluster, pods_manifest
 from bench.processes import version
 from bench.report import Row, Section, Skip, median
 
-from ctl.client import warm
+from knarr.ctl.client import warm
 
 NAME = "ctl"
 PODS = 100

@@ -73,7 +73,7 @@ def run(rounds: int, seconds: float) -> Section:
         (project / "Dockerfile").write_text(DOCKERFILE)
         daemons = _start_ours(stack, path / "knarr"), start_dockerd(stack, path / "docker")
         archive = path / "base.tar"
-        ctl = [PYTHON, "-m", "ctl", f"--runtime-endpoint=unix://{daemons[0].base}/cri.sock", "image"]
+        ctl = [PYTHON, "-m", "knarr.ctl", f"--runtime-endpoint=unix://{daemons[0].base}/cri.sock", "image"]
         daemons[0].run(*ctl, "from-host", "busybox", "--tag", "base")
         daemons[0].run("docker", "save", "-o", archive, "base")
         daemons[1].run("docker", "load", "-i", archive)
@@ -86,10 +86,10 @@ def _peer() -> str:
 
 
 def _start_ours(stack: ExitStack, base: Path) -> Daemon:
-    command = [*stack.enter_context(network_namespace()), PYTHON, "-m", "cri_runtime", f"--root={base}/root"]
+    command = [*stack.enter_context(network_namespace()), PYTHON, "-m", "knarr.cri_runtime", f"--root={base}/root"]
     command += [f"--state={base}/state", f"--listen=unix://{base}/cri.sock", f"--engine-dir={base}"]
     stack.callback(subprocess.run, [*command, "--teardown"], capture_output=True)
-    return _start(stack, command, Daemon(base, "cri_runtime.engine"))
+    return _start(stack, command, Daemon(base, "knarr.cri_runtime.engine"))
 
 
 def start_dockerd(stack: ExitStack, base: Path) -> Daemon:

@@ -12,7 +12,7 @@ from chaos.cluster import KINDS, Cluster, Member
 from chaos.disk import is_available
 from support.waiting import until_async
 
-from protos.etcd import rpc_pb2
+from knarr.protos.etcd import rpc_pb2
 
 NAME = "failover"
 TIMEOUTS = ("--heartbeat-interval", "100", "--election-timeout", "1000")

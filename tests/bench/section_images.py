@@ -18,9 +18,9 @@ from bench.layers import write_base, write_large
 from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, pss_mib, version, wait_until
 from bench.report import Row, Section, Skip
 
-from protos.cri import runtime_pb2 as pb
-from protos.cri import runtime_pb2_grpc as rpc
-from protos.knarr import images_pb2, images_pb2_grpc
+from knarr.protos.cri import runtime_pb2 as pb
+from knarr.protos.cri import runtime_pb2_grpc as rpc
+from knarr.protos.knarr import images_pb2, images_pb2_grpc
 
 NAME = "images"
 LAYERS, IMAGE_BYTES = 10, 500_000_000
@@ -181,12 +181,12 @@ def _family_mib(pid: int) -> float:
 def _ours(stack: ExitStack, path: Path, inside: list[str], context: Path) -> Party:
     base = path / "knarr"
     base.mkdir()
-    command = [*inside, PYTHON, "-m", "cri_runtime", "--root", f"{base}/root", "--state", f"{base}/state"]
+    command = [*inside, PYTHON, "-m", "knarr.cri_runtime", "--root", f"{base}/root", "--state", f"{base}/state"]
     command += ["--listen", f"unix://{base}/sock", "--bridge", "bench1", "--pod-cidr", "10.198.0.0/24"]
     stack.callback(subprocess.run, [*command, "--teardown"], capture_output=True)
     child = stack.enter_context(process(command, base / "log"))
     wait_until(lambda: _cri(base / "sock"), "cri_runtime", child, base / "log")
-    ctl = [*inside, PYTHON, "-m", "ctl", "-r", f"unix://{base}/sock", "image"]  # nsenter too, like the peers
+    ctl = [*inside, PYTHON, "-m", "knarr.ctl", "-r", f"unix://{base}/sock", "image"]  # nsenter too, like the peers
     pull, forget = _by_cri(base / "sock", "knarr")
     stub = images_pb2_grpc.ImagesStub(grpc.insecure_channel(f"unix:{base}/sock"))
 
@@ -276,7 +276,7 @@ def _start_registry(stack: ExitStack, path: Path, inside: list[str]) -> str:
         (path / "registry.yml").write_text(STOCK.format(root=path / "registry", address=REGISTRY))
         command = [stock, "serve", str(path / "registry.yml")]
     else:
-        command = [PYTHON, "-m", "cri_runtime.registry", "--root", f"{path}/registry", "--listen", REGISTRY]
+        command = [PYTHON, "-m", "knarr.cri_runtime.registry", "--root", f"{path}/registry", "--listen", REGISTRY]
     child = stack.enter_context(process([*inside, *command], path / "registry.log"))
     check = [*inside, "skopeo", "list-tags", "--tls-verify=false", f"docker://{REGISTRY}/bench/none"]
 
@@ -285,7 +285,7 @@ def _start_registry(stack: ExitStack, path: Path, inside: list[str]) -> str:
         return "connection refused" not in result.stderr
 
     wait_until(up, "the registry", child, path / "registry.log")
-    return "Debian's docker-registry" if stock else "`python -m cri_runtime.registry`"
+    return "Debian's docker-registry" if stock else "`python -m knarr.cri_runtime.registry`"
 
 
 def _context(path: Path) -> Path:

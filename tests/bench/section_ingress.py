@@ -54,7 +54,7 @@ PLAN = {
 # The process sends itself the configuration that the ingress controller would send.
 SERVER = f"""
 import socket, uvloop
-from proxy.ingress.server import serve
+from knarr.proxy.ingress.server import serve
 ours, theirs = socket.socketpair()
 ours.sendall({json.dumps(PLAN)!r}.encode() + b"\\n")
 uvloop.run(serve(theirs))

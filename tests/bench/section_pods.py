@@ -1,4 +1,4 @@
-"""Pods through CRI: ``python -m cri_runtime`` against containerd with runc and with crun, one call sequence for all."""
+"""Pods through CRI: knarr's runtime against containerd with runc and with crun, one call sequence for all."""
 
 import json
 import select
@@ -31,8 +31,8 @@ from bench.processes import (
 )
 from bench.report import Row, Section, Skip, by_round, median
 
-from protos.cri import runtime_pb2 as pb
-from protos.cri import runtime_pb2_grpc as rpc
+from knarr.protos.cri import runtime_pb2 as pb
+from knarr.protos.cri import runtime_pb2_grpc as rpc
 
 NAME = "pods"
 PODS_PER_ROUND = 10
@@ -260,7 +260,7 @@ def start_ours(stack: ExitStack, path: Path, inside: list[str], image: Path) -> 
     """Start knarr's runtime under ``path`` and load the image. ``stack`` stops it. Raises Skip."""
     base = path / "knarr"
     _in_memory(stack, base / "state")
-    command = [PYTHON, "-m", "cri_runtime", "--root", f"{base}/root", "--state", f"{base}/state"]
+    command = [PYTHON, "-m", "knarr.cri_runtime", "--root", f"{base}/root", "--state", f"{base}/state"]
     command += ["--listen", f"unix://{base}/sock", "--bridge", "bench1", "--pod-cidr", "10.198.0.0/22"]
     stack.callback(subprocess.run, [*inside, *command, "--teardown"], capture_output=True)
     child = stack.enter_context(process([*inside, *command], base / "log"))
@@ -279,7 +279,7 @@ def _in_memory(stack: ExitStack, state: Path) -> None:
 
 
 def _load(channel: grpc.Channel, image: Path) -> None:
-    from protos.knarr import images_pb2, images_pb2_grpc
+    from knarr.protos.knarr import images_pb2, images_pb2_grpc
 
     data = image.read_bytes()
     chunks = (images_pb2.Chunk(data=data[at : at + (1 << 20)]) for at in range(0, len(data), 1 << 20))

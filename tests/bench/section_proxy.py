@@ -151,7 +151,7 @@ def _measure(stack: contextlib.ExitStack, path: Path, rounds: int, seconds: floa
     for name in ("knarr", "peers"):
         hosts[name], clients[name], servers[name] = _start_host(stack, path / name)
     subprocess.run([*hosts["peers"], "nft", "-f", "-"], input=DNAT, text=True, check=True)
-    ours = [PYTHON, "-m", "proxy", "--services", f"{path}/services.yaml", "--listen", f"unix://{path}/proxy.sock"]
+    ours = [PYTHON, "-m", "knarr.proxy", "--services", f"{path}/services.yaml", "--listen", f"unix://{path}/proxy.sock"]
     proxies = {
         "knarr": stack.enter_context(process([*hosts["knarr"], *ours, "--pod-cidr", "10.244.0.0/24"], log)),
         "peers": stack.enter_context(process([*hosts["peers"], "haproxy", "-db", "-f", f"{path}/haproxy.cfg"], log)),

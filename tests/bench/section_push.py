@@ -41,7 +41,7 @@ def run(rounds: int, seconds: float) -> Section:
     with folder() as path, network_namespace() as inside, ExitStack() as stack:
         ctl = _runtime(stack, path, inside)
         (path / "stock.yml").write_text(STOCK.format(root=path / "stock", address=THEIRS))
-        ours = [PYTHON, "-m", "cri_runtime.registry", "--root", f"{path}/ours", "--listen", OURS]
+        ours = [PYTHON, "-m", "knarr.cri_runtime.registry", "--root", f"{path}/ours", "--listen", OURS]
         theirs = ["docker-registry", "serve", f"{path}/stock.yml"]
         registries = {
             "knarr's registry": _registry(stack, path, inside, ours, OURS),
@@ -89,11 +89,11 @@ def _layer(content: str) -> bytes:
 
 def _runtime(stack: ExitStack, path: Path, inside: list[str]) -> list[str]:
     """Start a runtime, and return the prefix for image commands, which enters the namespace just like the peer's."""
-    command = [*inside, PYTHON, "-m", "cri_runtime", "--root", f"{path}/root", "--state", f"{path}/state"]
+    command = [*inside, PYTHON, "-m", "knarr.cri_runtime", "--root", f"{path}/root", "--state", f"{path}/state"]
     command += ["--listen", f"unix://{path}/sock", "--bridge", "bench1", "--pod-cidr", "10.198.0.0/24"]
     stack.callback(subprocess.run, [*command, "--teardown"], capture_output=True)
     child = stack.enter_context(process(command, path / "log"))
-    ctl = [*inside, PYTHON, "-m", "ctl", "-r", f"unix://{path}/sock", "image"]
+    ctl = [*inside, PYTHON, "-m", "knarr.ctl", "-r", f"unix://{path}/sock", "image"]
     wait_until(
         lambda: not subprocess.run([*ctl, "ls"], capture_output=True).returncode, "cri_runtime", child, path / "log"
     )

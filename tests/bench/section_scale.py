@@ -11,7 +11,7 @@ from bench.processes import folder, naming, need, need_root, network_namespace, 
 from bench.report import Row, Section, median, quantile
 from bench.section_pods import Runtime, start_ours
 
-from protos.cri import runtime_pb2 as pb
+from knarr.protos.cri import runtime_pb2 as pb
 
 NAME = "scale"
 PODS = 300

@@ -14,7 +14,7 @@ from bench.processes import PYTHON, folder, is_listening, need, process, pss_mib
 from bench.report import Row, Section, Skip, quantile
 from support.reservations import free_port
 
-from protos.etcd import rpc_pb2, rpc_pb2_grpc
+from knarr.protos.etcd import rpc_pb2, rpc_pb2_grpc
 
 NAME = "store"
 CLIENTS = (1, 64)
@@ -25,7 +25,7 @@ VALUE_BYTES = range(100, 4001, 100)
 VALUES = [random.Random(size).randbytes(size) for size in VALUE_BYTES]
 KEYS = 10_000
 MEMORY_KEYS = 100_000
-PROGRAMS = {"ours": [PYTHON, "-m", "raftstore"], "peer": ["etcd", "--log-level", "error"]}
+PROGRAMS = {"ours": [PYTHON, "-m", "knarr.raftstore"], "peer": ["etcd", "--log-level", "error"]}
 
 PUT, READ = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 

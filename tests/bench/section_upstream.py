@@ -10,7 +10,7 @@ from bench.report import Row, Section, number
 from bench.section_memory import SETTLE_S
 from bench.section_startup import deploy_app
 
-from ctl.local.upstream.binaries import PROGRAMS, check_directory
+from knarr.ctl.local.upstream.binaries import PROGRAMS, check_directory
 
 NAME = "upstream"
 MEASURES = (

@@ -15,9 +15,9 @@ import grpc
 from chaos.disk import Disk
 from chaos.network import Network
 
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
 from knarr.rpc.serving import open_channel
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
 
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
 READY_S = 60.0
@@ -40,8 +40,8 @@ class Kind:
 
 
 KINDS = {
-    "knarr": Kind("knarr", (sys.executable, "-m", "raftstore", "--log-level", "info"), True),
-    "knarr-lease-reads": Kind("knarr-lease-reads", (sys.executable, "-m", "raftstore", "--lease-reads"), True),
+    "knarr": Kind("knarr", (sys.executable, "-m", "knarr.raftstore", "--log-level", "info"), True),
+    "knarr-lease-reads": Kind("knarr-lease-reads", (sys.executable, "-m", "knarr.raftstore", "--lease-reads"), True),
     "etcd": Kind("etcd", ("etcd", "--log-level", "warn", "--logger", "zap"), False),
 }
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import grpc
 from chaos.cluster import Cluster, Member
 
-from protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2 as pb
 
 LEADER = -1
 """As a target in a schedule: the member that is the leader when the fault begins."""

@@ -16,8 +16,8 @@ import grpc
 from chaos.cluster import Cluster
 from chaos.history import Event, History, LeaseLife, Op, Segment
 
-from protos.etcd import kv_pb2
-from protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import kv_pb2
+from knarr.protos.etcd import rpc_pb2 as pb
 
 TIMEOUT_S = 5.0
 KEYS_AT_ONCE = 3

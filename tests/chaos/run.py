@@ -16,7 +16,7 @@ from chaos.faults import CHANGES, STATES, Fault, Faults, schedule
 from chaos.history import UNKNOWN, History
 from chaos.load import EVERYTHING, Load
 
-from protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2 as pb
 
 SETTLE_S = 60.0
 

@@ -16,7 +16,7 @@ from chaos.history import Op
 from chaos.load import Load
 from chaos.run import run
 
-from protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2 as pb
 
 # Sequential: concurrent clusters would compete for subnets, loop devices and the CPU time that elections need.
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300), pytest.mark.xdist_group("chaos")]

@@ -14,17 +14,17 @@ from support.charts import BOTH_VERSIONS, PASSWORD, mainly_with
 from support.reservations import free_port
 from support.waiting import until
 
-from control.apiserver.rpc.service import KUBERNETES
-from ctl.client.context import Context
-from ctl.client.helm.history import HISTORY_MAX
-from ctl.client.helm.program import run_helm
-from ctl.client.objects.charts import NO_CLUSTER, Release, preview, with_name
-from ctl.dev.application import load_application
-from ctl.dev.choice import Selection
-from ctl.dev.helm.ownership import uninstall
-from ctl.dev.helm.releases import Releases
-from ctl.dev.workloads import prepare
-from ctl.lib.errors import CtlError
+from knarr.control.apiserver.rpc.service import KUBERNETES
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.helm.history import HISTORY_MAX
+from knarr.ctl.client.helm.program import run_helm
+from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview, with_name
+from knarr.ctl.dev.application import load_application
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.helm.ownership import uninstall
+from knarr.ctl.dev.helm.releases import Releases
+from knarr.ctl.dev.workloads import prepare
+from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import run_blocking
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.needs("helm"), pytest.mark.xdist_group("chart-releases")]

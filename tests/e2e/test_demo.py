@@ -29,7 +29,7 @@ def state_dir() -> Iterator[Path]:
 @pytest.mark.root
 def test_the_demo_succeeds_and_leaves_nothing(state_dir: Path) -> None:
     result = subprocess.run(
-        [sys.executable, "-m", "ctl", "--state-dir", str(state_dir), "demo"],
+        [sys.executable, "-m", "knarr.ctl", "--state-dir", str(state_dir), "demo"],
         env={**os.environ, **USER_ENVIRONMENT},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,

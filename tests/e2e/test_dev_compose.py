@@ -13,7 +13,7 @@ from e2e.test_dev import TIMEOUT_S, Directory, Host
 from support.rootless_host import ADDRESS, USER
 from support.waiting import until
 
-from ctl.projects.compose.supported_keys import CONVERT, UP, parse_table
+from knarr.ctl.projects.compose.supported_keys import CONVERT, UP, parse_table
 
 pytestmark, host = test_dev.pytestmark, test_dev.host
 

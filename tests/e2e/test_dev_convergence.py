@@ -12,19 +12,19 @@ import pytest
 from support.reservations import free_port
 from support.waiting import until_async
 
-from control.api.kinds import by_name, define
-from control.api.serialization.documents import from_json
-from control.api.serialization.encode import to_json
-from control.client import Client, errors
-from ctl.dev.application import Selection, load_application
-from ctl.dev.objects import Objects
-from ctl.dev.origin import Origin, project_id
-from ctl.dev.workloads import PROJECT, key_of, prepare
-from ctl.lib.errors import CtlError
-from ctl.testkit.cluster import TemporaryCluster
-from protos.k8s.apps_v1_pb2 import ControllerRevision, Deployment, StatefulSet
-from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secret, Service
+from knarr.control.api.kinds import by_name, define
+from knarr.control.api.serialization.documents import from_json
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.client import Client, errors
+from knarr.ctl.dev.application import Selection, load_application
+from knarr.ctl.dev.objects import Objects
+from knarr.ctl.dev.origin import Origin, project_id
+from knarr.ctl.dev.workloads import PROJECT, key_of, prepare
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.testkit.cluster import TemporaryCluster
+from knarr.protos.k8s.apps_v1_pb2 import ControllerRevision, Deployment, StatefulSet
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secret, Service
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("dev-convergence")]
 

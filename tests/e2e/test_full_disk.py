@@ -31,7 +31,7 @@ def test_space_can_be_freed(lacking, is_root):
         subprocess.run([*enter, "mount", "-t", "tmpfs", f"-osize=64m,nr_inodes=3000,uid={USER}", "d", disk], check=True)
 
         def ctl(*words):
-            command = [*(enter if is_root else computer.as_user), sys.executable, "-P", "-m", "ctl"]
+            command = [*(enter if is_root else computer.as_user), sys.executable, "-P", "-m", "knarr.ctl"]
             result = subprocess.run([*command, f"--state-dir={disk}/s", *words], capture_output=True, text=True)
             assert result.returncode == 0, result.stderr
             return result.stdout

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from support.controller_scenarios.manifests import CLAIM, LABELS, job, pod, template, workload
 
-from control.api.kinds import by_name
 from knarr import Namespace, PortabilityWarning, TemporaryCluster
 from knarr.containers.leniencies import Leniency
+from knarr.control.api.kinds import by_name
 
 pytestmark = pytest.mark.timeout(300)
 

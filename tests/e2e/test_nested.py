@@ -47,7 +47,7 @@ class Host:
 
     def run(self, *words: str, **more: object) -> "subprocess.CompletedProcess[str]":
         nsenter = ["nsenter", "-t", str(self.computer.pid), "-n", "-m"]
-        ctl = [sys.executable, "-P", "-m", "ctl", "--state-dir", str(self.computer.directory / "x")]
+        ctl = [sys.executable, "-P", "-m", "knarr.ctl", "--state-dir", str(self.computer.directory / "x")]
         return subprocess.run([*nsenter, *ctl, *words], capture_output=True, text=True, check=False, **more)
 
     def ctl(self, *words: str, **more: object) -> str:

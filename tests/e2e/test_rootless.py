@@ -22,8 +22,8 @@ from support.waiting import until
 from versions.__main__ import NO_SOURCE
 from versions.interpreters import debian_root
 
-from cri_runtime.shim.id_tracee import CALLS_MAX
-from ctl.local.host.processes import identify
+from knarr.cri_runtime.shim.id_tracee import CALLS_MAX
+from knarr.ctl.local.host.processes import identify
 
 HERE = "here"
 DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
@@ -427,7 +427,7 @@ def test_the_cluster_survives_a_killed_namespace_keeper(one: User) -> None:
     keeper = json.loads((one.home / STATE / "rootless.json").read_text())["pid"]
     assert str(one.home).encode() in Path(f"/proc/{keeper}/cmdline").read_bytes()
     os.kill(keeper, signal.SIGKILL)
-    until(lambda: not any("ctl.outside" in line for line in one.processes()))
+    until(lambda: not any("knarr.ctl.outside" in line for line in one.processes()))
     assert "already up" in one.ctl("up")
     assert "You've hit web" in one.sh(f"{CURL} localhost:8080")
 
@@ -441,7 +441,7 @@ def test_a_cluster_whose_sockets_were_removed_restarts_without_its_old_processes
 
 
 def test_root_is_refused_access_to_the_users_cluster(one: User) -> None:
-    ctl = ["nsenter", "-t", str(one.pid), "-n", sys.executable, "-m", "ctl", f"--state-dir={one.home / STATE}"]
+    ctl = ["nsenter", "-t", str(one.pid), "-n", sys.executable, "-m", "knarr.ctl", f"--state-dir={one.home / STATE}"]
     result = subprocess.run([*ctl, "down"], capture_output=True, text=True, check=False)
     assert result.returncode == 1 and "use it as its user" in result.stderr
 

@@ -39,7 +39,7 @@ def in_netns(pid: int, *command: str) -> list[str]:
 def computer() -> Iterator[Computer]:
     """A host with a name server and a registry on its loopback, and an external registry at ``far.test:5000``."""
     with Computer() as computer, ExitStack() as stack:
-        registry = [sys.executable, "-m", "cri_runtime.registry", "--pushes=everybody"]
+        registry = [sys.executable, "-m", "knarr.cri_runtime.registry", "--pushes=everybody"]
         for argv in (
             in_netns(computer.pid, sys.executable, "-c", NAME_SERVER),
             in_netns(computer.pid, *registry, f"--root={computer.directory}/near", "--listen=127.0.0.1:5001"),

@@ -11,9 +11,9 @@ from typing import Any
 
 from support.memory_fs import MemoryFile, MemoryFS
 
-from raftstore.errors import StorageError, check
-from raftstore.raft.types import Entry, HardState, Index
-from raftstore.wal.wal import Identity, Recovered, Wal
+from knarr.raftstore.errors import StorageError, check
+from knarr.raftstore.raft.types import Entry, HardState, Index
+from knarr.raftstore.wal.wal import Identity, Recovered, Wal
 
 _DIRECTORY = Path("/wal")
 _OWNER = Identity(1, 1)

@@ -6,7 +6,7 @@ from typing import Any
 
 from sim.network import Conditions
 
-from raftstore.raft.core import ReadOption
+from knarr.raftstore.raft.core import ReadOption
 
 
 @dataclass

@@ -5,10 +5,10 @@ Each property is checked against everything observed so far on any member, so a 
 
 from typing import Any
 
-from raftstore.errors import check
-from raftstore.raft.message import MsgVoteResp
-from raftstore.raft.node import Node, Role
-from raftstore.raft.types import Entry
+from knarr.raftstore.errors import check
+from knarr.raftstore.raft.message import MsgVoteResp
+from knarr.raftstore.raft.node import Node, Role
+from knarr.raftstore.raft.types import Entry
 
 
 class Observations:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from sim.linearizability import Operation
 
-from raftstore.errors import NoLeader, check
-from raftstore.lease import Deadlines
-from raftstore.raft.errors import ProposalDropped
-from raftstore.raft.node import Role
+from knarr.raftstore.errors import NoLeader, check
+from knarr.raftstore.lease import Deadlines
+from knarr.raftstore.raft.errors import ProposalDropped
+from knarr.raftstore.raft.node import Role
 
 if TYPE_CHECKING:
     from sim.member import Member

@@ -7,13 +7,13 @@ from sim.disk import Disk
 from sim.leases import Clock
 from sim.linearizability import Operation
 
-from raftstore.errors import NoLeader
-from raftstore.raft.confchange import ConfChange
-from raftstore.raft.errors import ProposalDropped
-from raftstore.raft.log import RaftLog
-from raftstore.raft.message import Message, MsgSnap, MsgVoteResp
-from raftstore.raft.node import Config, Node, Ready, Role
-from raftstore.raft.types import ConfState, Entry, EntryKind, ReadState, Snapshot
+from knarr.raftstore.errors import NoLeader
+from knarr.raftstore.raft.confchange import ConfChange
+from knarr.raftstore.raft.errors import ProposalDropped
+from knarr.raftstore.raft.log import RaftLog
+from knarr.raftstore.raft.message import Message, MsgSnap, MsgVoteResp
+from knarr.raftstore.raft.node import Config, Node, Ready, Role
+from knarr.raftstore.raft.types import ConfState, Entry, EntryKind, ReadState, Snapshot
 
 if TYPE_CHECKING:
     from sim.world import World

@@ -13,19 +13,19 @@ from unittest.mock import patch
 from sim.disk import Disk
 from sim.leases import Clock
 
-from raftstore.errors import NoLeader
-from raftstore.raft.candidate import PreCandidate
-from raftstore.raft.confchange import ConfChange
-from raftstore.raft.core import Role
-from raftstore.raft.errors import ProposalDropped
-from raftstore.raft.follower import Follower
-from raftstore.raft.leader import Leader
-from raftstore.raft.log import RaftLog
-from raftstore.raft.message import MsgSnap
-from raftstore.raft.node import Node, Ready
-from raftstore.raft.quorum import JointQuorum
-from raftstore.raft.types import ConfState, Entry, HardState, Index
-from raftstore.wal.wal import Wal
+from knarr.raftstore.errors import NoLeader
+from knarr.raftstore.raft.candidate import PreCandidate
+from knarr.raftstore.raft.confchange import ConfChange
+from knarr.raftstore.raft.core import Role
+from knarr.raftstore.raft.errors import ProposalDropped
+from knarr.raftstore.raft.follower import Follower
+from knarr.raftstore.raft.leader import Leader
+from knarr.raftstore.raft.log import RaftLog
+from knarr.raftstore.raft.message import MsgSnap
+from knarr.raftstore.raft.node import Node, Ready
+from knarr.raftstore.raft.quorum import JointQuorum
+from knarr.raftstore.raft.types import ConfState, Entry, HardState, Index
+from knarr.raftstore.wal.wal import Wal
 
 
 def edit(function: Callable[..., Any], name: str, old: str, new: str) -> Callable[..., Any]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from raftstore.raft.message import Message, MsgProp
+from knarr.raftstore.raft.message import Message, MsgProp
 
 
 @dataclass

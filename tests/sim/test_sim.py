@@ -7,8 +7,8 @@ import pytest
 from sim.mutations import MUTATIONS, plant
 from sim.world import Failure, World
 
-from raftstore.errors import InvariantBroken
-from raftstore.raft.node import Role
+from knarr.raftstore.errors import InvariantBroken
+from knarr.raftstore.raft.node import Role
 
 SEEDS = 80
 GROUPS = 8

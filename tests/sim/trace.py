@@ -3,7 +3,7 @@
 from collections import deque
 from typing import Any
 
-from raftstore.raft.message import Message
+from knarr.raftstore.raft.message import Message
 
 
 class Trace:

@@ -18,12 +18,12 @@ from sim.member import Member, StateMachine
 from sim.network import Conditions, Network
 from sim.trace import Trace
 
-from raftstore.errors import BadLeaderTransferee, InvariantBroken, NoLeader, check
-from raftstore.raft.confchange import Change, ChangeType, ConfChange, Transition, bootstrap
-from raftstore.raft.errors import ConfChangeRefused, ProposalDropped
-from raftstore.raft.message import Message, MsgSnap
-from raftstore.raft.node import Role
-from raftstore.raft.types import ConfState
+from knarr.raftstore.errors import BadLeaderTransferee, InvariantBroken, NoLeader, check
+from knarr.raftstore.raft.confchange import Change, ChangeType, ConfChange, Transition, bootstrap
+from knarr.raftstore.raft.errors import ConfChangeRefused, ProposalDropped
+from knarr.raftstore.raft.message import Message, MsgSnap
+from knarr.raftstore.raft.node import Role
+from knarr.raftstore.raft.types import ConfState
 
 CHAOS_TICKS = 300
 HEALING_TICKS = 600

@@ -14,11 +14,11 @@ sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package
 from soak import faults, growth, load
 from soak.load import NAMESPACE, REPLICAS, Ledger
 
-from control.client import Client
-from ctl.lab.cluster import Cluster
-from ctl.lib.printing.table import render
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client
+from knarr.ctl.lab.cluster import Cluster
+from knarr.ctl.lib.printing.table import render
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 SETTLES_S = 240.0
 

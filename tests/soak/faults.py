@@ -13,12 +13,12 @@ from dataclasses import dataclass
 
 from soak.load import Ledger, Times
 
-from control.api.meta import condition_is
-from control.client import Client, errors
-from ctl.lab.cluster import Cluster
-from ctl.lab.lab import Lab
-from ctl.lib.directories import remove_tree
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.meta import condition_is
+from knarr.control.client import Client, errors
+from knarr.ctl.lab.cluster import Cluster
+from knarr.ctl.lab.lab import Lab
+from knarr.ctl.lib.directories import remove_tree
+from knarr.protos.k8s import core_v1_pb2 as core
 
 LASTS_S = {
     "pause": (20.0, 60.0),

@@ -6,10 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 from statistics import median
 
-from ctl.local.host.processes import command_line
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.host.processes import command_line
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.local.state.layout import Layout
 from knarr.linux import procfs
 
 EVERY_S = 15.0

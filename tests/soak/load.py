@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from control.client import Client, errors
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NAMESPACE, IMAGE, REPLICAS, COMPLETIONS = "default", "soak.invalid/busybox:host", 3, 2
 KEPT = 200
@@ -165,7 +165,7 @@ async def deploy(client: Client) -> str:
 
 
 def _meta(name: str, label: str) -> Any:
-    from protos.k8s.meta_v1_pb2 import ObjectMeta
+    from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
     return ObjectMeta(name=name, namespace=NAMESPACE, labels={"soak": label})
 

@@ -5,9 +5,9 @@ import sys
 import time
 from statistics import linear_regression
 
-from control.api.codec import from_json
 from knarr import Client, Cluster
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.protos.k8s import core_v1_pb2 as core
 from tests.soak import growth
 
 AT_ONCE, SAMPLE_EVERY = 10, 200

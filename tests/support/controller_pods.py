@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
-from control.api import meta
-from control.client import Client
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.client import Client
+from knarr.protos.k8s import core_v1_pb2 as core
 from support.waiting import until_async
 
 Until = Callable[..., Any]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import docker
 
-from cri_runtime.shim.supervisor import SPARE
+from knarr.cri_runtime.shim.supervisor import SPARE
 from support.waiting import until
 
 REGISTRY = "localhost:5000"
@@ -38,7 +38,7 @@ class Host:
         self.disk, self.log, self._image = self.base / "disk", self.base / "log", self.base / "disk.img"
         self.endpoint = f"unix://{self.base}/cri.sock"
         self._runtime = [
-            *(sys.executable, "-m", "cri_runtime", f"--root={self.disk}/root", f"--state={self.disk}/run"),
+            *(sys.executable, "-m", "knarr.cri_runtime", f"--root={self.disk}/root", f"--state={self.disk}/run"),
             *(f"--listen={self.endpoint}", f"--engine-dir={self.disk}/engine"),
         ]
         self._children: list[subprocess.Popen[bytes]] = []
@@ -74,7 +74,7 @@ class Host:
 
     def start(self, with_registry: bool = True) -> None:
         """Start the runtime, and a registry at ``REGISTRY``."""
-        registry = [sys.executable, "-m", "cri_runtime.registry", f"--root={self.disk}/registry"]
+        registry = [sys.executable, "-m", "knarr.cri_runtime.registry", f"--root={self.disk}/registry"]
         commands = [self._runtime, [*registry, "--listen=127.0.0.1:5000"]][: 1 + with_registry]
         offset = self.log.stat().st_size
         with self.log.open("ab") as log:
@@ -144,7 +144,7 @@ class Host:
         mounts = Path(f"/proc/{self._init}/mounts").read_text().splitlines()
         links = [line.split(":")[0].strip() for line in Path(f"/proc/{self._init}/net/dev").read_text().splitlines()]
         links = [name for name in links[2:] if name not in ("lo", "knarr0")]
-        services = {"cri_runtime", "cri_runtime.engine", "cri_runtime.registry", "knarr-zygote", SPARE}
+        services = {"cri_runtime", "knarr.cri_runtime.engine", "knarr.cri_runtime.registry", "knarr-zygote", SPARE}
         resources = {
             "mounts": [line.split()[1] for line in mounts if f" {self.disk}/" in line],
             "cgroups": [str(path) for top in self._cgroups() for path in top.iterdir() if path.is_dir()],

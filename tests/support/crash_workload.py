@@ -21,8 +21,8 @@ from typing import Any
 import grpc
 from docker.errors import NotFound
 
-from protos.cri import runtime_pb2 as cri
-from protos.cri import runtime_pb2_grpc
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2_grpc
 from support.crash_host import REGISTRY, Host
 from support.waiting import until
 

@@ -11,17 +11,17 @@ from typing import Any
 
 import grpc
 
-from control.api import meta
-from control.api.storage import claims
-from control.client import Client, Informer, errors
-from control.client.events import reference_to
-from control.kubelet.storage.mounts import bind, unmount
-from protos.csi import csi_pb2 as csi
-from protos.csi import registration_pb2 as registration
-from protos.csi.csi_pb2_grpc import NodeServicer, add_NodeServicer_to_server
-from protos.csi.registration_pb2_grpc import RegistrationServicer, add_RegistrationServicer_to_server
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import StorageClass, VolumeAttachment
+from knarr.control.api import meta
+from knarr.control.api.storage import claims
+from knarr.control.client import Client, Informer, errors
+from knarr.control.client.events import reference_to
+from knarr.control.kubelet.storage.mounts import bind, unmount
+from knarr.protos.csi import csi_pb2 as csi
+from knarr.protos.csi import registration_pb2 as registration
+from knarr.protos.csi.csi_pb2_grpc import NodeServicer, add_NodeServicer_to_server
+from knarr.protos.csi.registration_pb2_grpc import RegistrationServicer, add_RegistrationServicer_to_server
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass, VolumeAttachment
 
 NAME = "hostpath.test"
 ZONE = "test/zone"

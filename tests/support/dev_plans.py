@@ -5,9 +5,9 @@ import json
 from contextlib import redirect_stdout
 from pathlib import Path
 
-from ctl.dev.choice import Selection
-from ctl.dev.dry_run import print_plan
-from ctl.projects.compose.progress import warn
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.dry_run import print_plan
+from knarr.ctl.projects.compose.progress import warn
 
 
 def pod(name: str, *images: str) -> str:

@@ -7,8 +7,8 @@ from typing import Any
 
 import grpc
 
-from protos.deviceplugin import deviceplugin_pb2 as pb
-from protos.deviceplugin.deviceplugin_pb2_grpc import (
+from knarr.protos.deviceplugin import deviceplugin_pb2 as pb
+from knarr.protos.deviceplugin.deviceplugin_pb2_grpc import (
     DevicePluginServicer,
     RegistrationStub,
     add_DevicePluginServicer_to_server,

@@ -6,12 +6,12 @@ from typing import Any
 
 import grpc
 
-from control.api.codec import from_json
-from protos.csi import registration_pb2 as registration
-from protos.csi.registration_pb2_grpc import RegistrationServicer, add_RegistrationServicer_to_server
-from protos.dra import dra_pb2 as dra
-from protos.dra.dra_pb2_grpc import DRAPluginServicer, add_DRAPluginServicer_to_server
-from protos.k8s.resource_v1_pb2 import ResourceClaim
+from knarr.control.api.codec import from_json
+from knarr.protos.csi import registration_pb2 as registration
+from knarr.protos.csi.registration_pb2_grpc import RegistrationServicer, add_RegistrationServicer_to_server
+from knarr.protos.dra import dra_pb2 as dra
+from knarr.protos.dra.dra_pb2_grpc import DRAPluginServicer, add_DRAPluginServicer_to_server
+from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
 
 NAME = "gpu.test"
 

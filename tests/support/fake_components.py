@@ -5,9 +5,9 @@ import select
 import signal
 import sys
 
-from ctl.local.host import processes
-from ctl.local.state.components import Component, Probe
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.host import processes
+from knarr.ctl.local.state.components import Component, Probe
+from knarr.ctl.local.state.settings import Settings
 
 SETTINGS = Settings("node", "127.0.0.1")
 SERVE = """

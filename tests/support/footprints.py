@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.local.host.processes import command_line
+from knarr.ctl.local.host.processes import command_line
 from knarr.linux import procfs
 
 Footprints = dict[str, Counter[str]]

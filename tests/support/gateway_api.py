@@ -3,14 +3,14 @@
 import base64
 from typing import Any
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.custom.definitions import kinds_of
-from control.api.custom.status import accept_names
-from control.api.defaults import set_defaults
-from control.api.gateway import names
-from control.api.kinds import Kinds
-from control.api.serialization.custom_objects import message_class, message_name, set_content
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.custom.definitions import kinds_of
+from knarr.control.api.custom.status import accept_names
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.gateway import names
+from knarr.control.api.kinds import Kinds
+from knarr.control.api.serialization.custom_objects import message_class, message_name, set_content
 from support.routing import certificate
 
 VERSION = f"{names.GROUP}/v1"

@@ -15,17 +15,17 @@ from typing import Any
 import hpack
 import pytest
 
-from control.api.gateway import names
-from control.api.networking import ingress_annotations
-from control.api.networking.ingress import CONTROLLER
+from knarr.control.api.gateway import names
+from knarr.control.api.networking import ingress_annotations
+from knarr.control.api.networking.ingress import CONTROLLER
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
+from knarr.proxy.ingress.client import ClientConnection
+from knarr.proxy.ingress.gateways import add_gateways
+from knarr.proxy.ingress.ingresses import add_ingresses
+from knarr.proxy.ingress.plan import Planner
+from knarr.proxy.ingress.state import Listener, ServerState
 from knarr.rpc.http2 import frames
-from protos.k8s.core_v1_pb2 import Service
-from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
-from proxy.ingress.client import ClientConnection
-from proxy.ingress.gateways import add_gateways
-from proxy.ingress.ingresses import add_ingresses
-from proxy.ingress.plan import Planner
-from proxy.ingress.state import Listener, ServerState
 from support.gateway_api import Objects, service
 from support.reservations import free_port
 from support.waiting import until

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import stream_pb2
 
 FOREVER = ["sh", "-c", "echo started; trap 'exit 0' TERM; while :; do sleep 0.1; done"]
 Manifest = Callable[..., core.Pod]
@@ -14,7 +14,7 @@ CALM = ("--eviction-hard=", "--image-gc-high-threshold=100")
 
 
 async def pods_in_runtime(plane: Any) -> list[str]:
-    from control.kubelet.cri.runtime import Runtime
+    from knarr.control.kubelet.cri.runtime import Runtime
 
     runtime = Runtime(plane.runtime.endpoint)
     try:

@@ -3,7 +3,7 @@
 import contextlib
 from pathlib import Path
 
-from cri_runtime.shim.supervisor import SPARE
+from knarr.cri_runtime.shim.supervisor import SPARE
 
 
 def pooled_sandboxes(state: Path) -> set[str]:

@@ -9,9 +9,9 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from ctl.lab.lab import NETWORKS, Lab
-from ctl.lab.machine import Machine as Namespaces
-from ctl.lib.directories import remove_tree
+from knarr.ctl.lab.lab import NETWORKS, Lab
+from knarr.ctl.lab.machine import Machine as Namespaces
+from knarr.ctl.lib.directories import remove_tree
 from support.waiting import until
 
 NETWORK = NETWORKS[0]

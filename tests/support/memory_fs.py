@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from raftstore.wal.fs import File
+from knarr.raftstore.wal.fs import File
 
 
 class PowerLost(OSError):

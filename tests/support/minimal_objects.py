@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from control.api.codec import from_json
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def pod(name: str = "web", **spec: Any) -> core.Pod:

@@ -1,6 +1,6 @@
 """Runs knarr's programs as processes forked from a server that has already imported them.
 
-``python -m raftstore`` takes 0.6 s of CPU time before its first line runs, ``python -m ctl`` up to 0.5 s, and the
+The store takes 0.6 s of CPU time before its first line runs, ``ctl`` up to 0.5 s, and the
 tests start thousands of them; a fork takes 0.05 s. Tests of startup itself use new interpreters.
 """
 
@@ -18,7 +18,14 @@ from multiprocessing.reduction import DupFd
 from pathlib import Path
 from typing import Any
 
-MODULES = ("ctl.main", "control.client", "grpc.aio", "knarr.rpc.serving", "raftstore.server.serve", "pytest")
+MODULES = (
+    "knarr.ctl.main",
+    "knarr.control.client",
+    "grpc.aio",
+    "knarr.rpc.serving",
+    "knarr.raftstore.server.serve",
+    "pytest",
+)
 """The modules that the server imports before it forks."""
 
 _context = multiprocessing.get_context("forkserver")

@@ -9,9 +9,9 @@ from support.machines import Machine
 WRITER = """
 import asyncio, json, os, sys, time
 from pathlib import Path
-from control.client import errors
-from ctl.client.context import Context
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import errors
+from knarr.ctl.client.context import Context
+from knarr.protos.k8s import core_v1_pb2 as core
 
 async def main(name, end):
     written, last, longest = [], time.monotonic(), 0.0

@@ -34,7 +34,7 @@ for name in ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", 
             count += 1
 print(count, "modules load")
 """
-NOT_INSTALLED = ("protos.generate", "ctl.fixture", "knarr.pytest_plugin")
+NOT_INSTALLED = ("knarr.protos.generate", "knarr.ctl.fixture", "knarr.pytest_plugin")
 """Modules that need build dependencies, or the dependencies of users' tests."""
 NO_SOURCE = shutil.ignore_patterns(".*", "tests", "__pycache__", "*_pb2*", "*.tsv")
 

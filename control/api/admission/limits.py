@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from control.api.formats.quantity import parse
-from control.api.pods.resources import Amounts, pod_limits, pod_requests, text_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.formats.quantity import parse
+from knarr.control.api.pods.resources import Amounts, pod_limits, pod_requests, text_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.k8s.resource_pb2 import Quantity
+    from knarr.protos.k8s.resource_pb2 import Quantity
 
 Texts = Mapping[str, str]
 """A resource list with its quantities as strings."""

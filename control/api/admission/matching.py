@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from control.api.formats import selectors
-from protos.k8s.admissionregistration_v1_pb2 import (
+from knarr.control.api.formats import selectors
+from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     MatchResources,
     MutatingWebhook,
     RuleWithOperations,
@@ -15,8 +15,8 @@ from protos.k8s.admissionregistration_v1_pb2 import (
 )
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s.meta_v1_pb2 import LabelSelector
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 EXEMPT = "admissionregistration.k8s.io"
 """Nothing intercepts writes of this group, so that a broken webhook can always be removed."""

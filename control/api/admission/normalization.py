@@ -9,8 +9,8 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 
-from control.api.formats import quantity
-from control.api.meta import ApiObject
+from knarr.control.api.formats import quantity
+from knarr.control.api.meta import ApiObject
 
 FEATURE_GATES = {
     "ClusterTrustBundleProjection": "VolumeProjection.clusterTrustBundle",

@@ -7,10 +7,10 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from control.api.checks.field_errors import FieldErrors
-from control.api.pods.apparmor import APPARMOR_CONTAINER
-from control.api.pods.references import containers_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.pods.apparmor import APPARMOR_CONTAINER
+from knarr.control.api.pods.references import containers_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 LABEL = "pod-security.kubernetes.io/"
 MODES = ("enforce", "audit", "warn")

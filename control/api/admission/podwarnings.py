@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from control.api.checks.names import label_value
-from control.api.formats import quantity
-from control.api.pods.apparmor import APPARMOR_CONTAINER, annotated_profile
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks.names import label_value
+from knarr.control.api.formats import quantity
+from knarr.control.api.pods.apparmor import APPARMOR_CONTAINER, annotated_profile
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.k8s.meta_v1_pb2 import ObjectMeta
-    from protos.k8s.resource_pb2 import Quantity
+    from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
+    from knarr.protos.k8s.resource_pb2 import Quantity
 
 DEPRECATED_LABELS = {
     "beta.kubernetes.io/arch": 'deprecated since v1.14; use "kubernetes.io/arch" instead',

@@ -9,19 +9,19 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from control.api import meta
-from control.api.formats.selectors import Requirement
-from control.api.kind import Kind
-from control.api.kinds import KNOWN, Kinds
-from control.api.pods.qos import qos_class
-from control.api.pods.resources import Amounts, amount, amounts, has_pod_level, pod_limits, pod_requests, text_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import Requirement
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import KNOWN, Kinds
+from knarr.control.api.pods.qos import qos_class
+from knarr.control.api.pods.resources import Amounts, amount, amounts, has_pod_level, pod_limits, pod_requests, text_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from control.api.meta import ApiObject
-    from protos.k8s.resource_v1_pb2 import DeviceRequest, DeviceSubRequest, ExactDeviceRequest
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s.resource_v1_pb2 import DeviceRequest, DeviceSubRequest, ExactDeviceRequest
 
 MEASURED = ("Pod", "Service", "PersistentVolumeClaim", "ResourceClaim")
 """Kinds that use more entries of a quota than their object count."""

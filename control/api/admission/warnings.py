@@ -10,22 +10,22 @@ import ipaddress
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from control.api.admission import podwarnings
-from control.api.checks import names
-from control.api.custom.definitions import deprecation
-from control.api.formats.quantity import resource_value
-from control.api.kind import Kind, load
-from control.api.networking.ingress import CLASS
-from control.api.networking.ingress_annotations import AccessError, ignored_annotations, restrictions
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.admission import podwarnings
+from knarr.control.api.checks import names
+from knarr.control.api.custom.definitions import deprecation
+from knarr.control.api.formats.quantity import resource_value
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.networking.ingress import CLASS
+from knarr.control.api.networking.ingress_annotations import AccessError, ignored_annotations, restrictions
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
-    from protos.k8s.batch_v1_pb2 import CronJob, Job
-    from protos.k8s.discovery_v1_pb2 import EndpointSlice
-    from protos.k8s.networking_v1_pb2 import Ingress
-    from protos.k8s.storage_v1_pb2 import CSIDriver, StorageClass
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
+    from knarr.protos.k8s.batch_v1_pb2 import CronJob, Job
+    from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+    from knarr.protos.k8s.networking_v1_pb2 import Ingress
+    from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, StorageClass
 
 IN_NAMES = "this is used in Pod names and hostnames, which can result in surprising behavior"
 IN_HOSTNAME = "this is used in the Pod's hostname, which can result in surprising behavior"

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from protos.k8s.admissionregistration_v1_pb2 import (
+from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     MatchResources,
     MutatingAdmissionPolicy,
     MutatingAdmissionPolicyBinding,

@@ -3,12 +3,12 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from control.api.cel.budget import Budget, ExpressionError, spend
-from control.api.cel.library import OVERLOADS
-from control.api.cel.library.timestamps import duration, timestamp
-from control.api.cel.overloads import Overload, succeeds
-from control.api.cel.syntax import Node, dotted_name, format_error, parse
-from control.api.cel.types import (
+from knarr.control.api.cel.budget import Budget, ExpressionError, spend
+from knarr.control.api.cel.library import OVERLOADS
+from knarr.control.api.cel.library.timestamps import duration, timestamp
+from knarr.control.api.cel.overloads import Overload, succeeds
+from knarr.control.api.cel.syntax import Node, dotted_name, format_error, parse
+from knarr.control.api.cel.types import (
     BOOL,
     DYN,
     INT,
@@ -22,8 +22,8 @@ from control.api.cel.types import (
     optional_of,
     substitute,
 )
-from control.api.cel.values import TYPE_NAMES, TYPE_VALUES
-from control.api.formats import patterns
+from knarr.control.api.cel.values import TYPE_NAMES, TYPE_VALUES
+from knarr.control.api.formats import patterns
 
 Scope = Mapping[str, Type]
 

@@ -16,11 +16,11 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from control.api.cel.budget import BASE_COSTS, STEP_COSTS
-from control.api.cel.checker import CheckResult
-from control.api.cel.overloads import Overload, scan
-from control.api.cel.syntax import Node
-from control.api.cel.types import DYN, Type
+from knarr.control.api.cel.budget import BASE_COSTS, STEP_COSTS
+from knarr.control.api.cel.checker import CheckResult
+from knarr.control.api.cel.overloads import Overload, scan
+from knarr.control.api.cel.syntax import Node
+from knarr.control.api.cel.types import DYN, Type
 
 UNBOUNDED = 2**64 - 1
 SCALARS = ("bool", "int", "uint", "double", "duration", "timestamp")

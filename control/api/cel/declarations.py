@@ -6,12 +6,24 @@ Source: the API references of ValidatingAdmissionPolicy, MutatingAdmissionPolicy
 from collections.abc import Iterable
 from typing import Any
 
-from control.api.cel.budget import EXPRESSION_COST_MAX, ExpressionError
-from control.api.cel.checker import CheckResult, Scope, check
-from control.api.cel.cost import estimate_cost
-from control.api.cel.library.authorizer import PREFIX
-from control.api.cel.types import BOOL, DYN, INT, NULL, STRING, TIMESTAMP, Type, is_dynamic, list_of, map_of, object_of
-from control.api.checks.field_errors import FieldErrors
+from knarr.control.api.cel.budget import EXPRESSION_COST_MAX, ExpressionError
+from knarr.control.api.cel.checker import CheckResult, Scope, check
+from knarr.control.api.cel.cost import estimate_cost
+from knarr.control.api.cel.library.authorizer import PREFIX
+from knarr.control.api.cel.types import (
+    BOOL,
+    DYN,
+    INT,
+    NULL,
+    STRING,
+    TIMESTAMP,
+    Type,
+    is_dynamic,
+    list_of,
+    map_of,
+    object_of,
+)
+from knarr.control.api.checks.field_errors import FieldErrors
 
 SELECTOR_BYTES_MAX = 10 * 1024
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from control.api.cel.types import Type
+from knarr.control.api.cel.types import Type
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, ExpressionError, spend
-from control.api.cel.library import OVERLOADS
-from control.api.cel.library.lists import sorted_by
-from control.api.cel.library.standard import lookup
-from control.api.cel.overloads import Overload
-from control.api.cel.syntax import Node, dotted_name, parse
-from control.api.cel.types import VARIABLES
-from control.api.cel.values import NONE, TYPE_NAMES, TYPE_VALUES, Optional, equal, unescape
+from knarr.control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, ExpressionError, spend
+from knarr.control.api.cel.library import OVERLOADS
+from knarr.control.api.cel.library.lists import sorted_by
+from knarr.control.api.cel.library.standard import lookup
+from knarr.control.api.cel.overloads import Overload
+from knarr.control.api.cel.syntax import Node, dotted_name, parse
+from knarr.control.api.cel.types import VARIABLES
+from knarr.control.api.cel.values import NONE, TYPE_NAMES, TYPE_VALUES, Optional, equal, unescape
 
 Scope = dict[str, Any]
 Function = Callable[[Scope], Any]

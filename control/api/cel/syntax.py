@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeVar
 
-from control.api.cel.budget import ExpressionError
-from control.api.cel.library import OVERLOADS
-from control.api.cel.values import INT_MAX, INT_MIN, RESERVED, UINT_MAX, Uint
+from knarr.control.api.cel.budget import ExpressionError
+from knarr.control.api.cel.library import OVERLOADS
+from knarr.control.api.cel.values import INT_MAX, INT_MIN, RESERVED, UINT_MAX, Uint
 
 T = TypeVar("T")
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from control.api.cel.budget import spend
+from knarr.control.api.cel.budget import spend
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from control.api.cel.budget import ExpressionError, spend
+from knarr.control.api.cel.budget import ExpressionError, spend
 
 C = TypeVar("C", bound=type)
 

@@ -10,10 +10,10 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from control.api.errors import Cause
-from control.api.meta import equal
-from control.api.serialization.encode import encode
-from control.api.serialization.fields import fields_of
+from knarr.control.api.errors import Cause
+from knarr.control.api.meta import equal
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.fields import fields_of
 
 ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t": r"\t", "\v": r"\v"}
 ESCAPES |= {'"': r"\"", "\\": r"\\"}

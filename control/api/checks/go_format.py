@@ -5,9 +5,9 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from control.api.checks.field_errors import Verbatim
-from control.api.serialization.encode import encode
-from control.api.serialization.fields import Field, fields_of
+from knarr.control.api.checks.field_errors import Verbatim
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.fields import Field, fields_of
 
 NAMES = {
     "apiGroup": "APIGroup",

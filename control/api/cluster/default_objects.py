@@ -1,11 +1,11 @@
 """The objects that describe what knarr's nodes provide, with either control plane. Pure."""
 
-from control.api.networking import ingress
-from control.api.storage.claims import DEFAULT_CLASS, NODE_DISK
-from protos.k8s.core_v1_pb2 import Service
-from protos.k8s.meta_v1_pb2 import ObjectMeta
-from protos.k8s.networking_v1_pb2 import IngressClass
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api.networking import ingress
+from knarr.control.api.storage.claims import DEFAULT_CLASS, NODE_DISK
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.protos.k8s.networking_v1_pb2 import IngressClass
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 
 def dns_service(ip: str) -> Service:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from control.api.kinds import by_message
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.kinds import by_message
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 REFUSED = "ConnectionRefused"
 """A proxy found that no pod of a service accepted a connection."""

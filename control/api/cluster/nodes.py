@@ -1,6 +1,6 @@
 """Node labels and annotations: which host a node runs on (a host may run several), and whose kubelet it uses. Pure."""
 
-from protos.k8s.core_v1_pb2 import Node
+from knarr.protos.k8s.core_v1_pb2 import Node
 
 MACHINE = "knarr.dev/machine"
 """Node annotation: the address of its host, if other hosts cannot reach the node's own address."""

@@ -8,19 +8,19 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from control.api.cel.budget import REQUEST_COST_MAX, Budget, CostLimitExceeded, ExpressionError
-from control.api.cel.checker import check
-from control.api.cel.cost import estimate_cost
-from control.api.cel.library import OVERLOADS
-from control.api.cel.program import NO_OVERLOAD, evaluate, message_of
-from control.api.cel.syntax import parse
-from control.api.cel.types import BOOL, STRING, Type, optional_of
-from control.api.cel.values import NONE, Optional
-from control.api.checks.field_errors import ROOT, FieldErrors
-from control.api.custom.cel_types import REQUEST_BYTES_MAX, Schema, as_resource, bytes_min, type_of, value_of
-from control.api.custom.correlation import ABSENT, LIST_TYPE, is_unchanged, old_items
-from control.api.custom.definitions import RULES, child_schemas
-from control.api.serialization.scalars import JSON
+from knarr.control.api.cel.budget import REQUEST_COST_MAX, Budget, CostLimitExceeded, ExpressionError
+from knarr.control.api.cel.checker import check
+from knarr.control.api.cel.cost import estimate_cost
+from knarr.control.api.cel.library import OVERLOADS
+from knarr.control.api.cel.program import NO_OVERLOAD, evaluate, message_of
+from knarr.control.api.cel.syntax import parse
+from knarr.control.api.cel.types import BOOL, STRING, Type, optional_of
+from knarr.control.api.cel.values import NONE, Optional
+from knarr.control.api.checks.field_errors import ROOT, FieldErrors
+from knarr.control.api.custom.cel_types import REQUEST_BYTES_MAX, Schema, as_resource, bytes_min, type_of, value_of
+from knarr.control.api.custom.correlation import ABSENT, LIST_TYPE, is_unchanged, old_items
+from knarr.control.api.custom.definitions import RULES, child_schemas
+from knarr.control.api.serialization.scalars import JSON
 
 SCHEMA_COST_MAX = 10 * REQUEST_COST_MAX
 """The limit for the estimated cost of all rules of a schema. A single rule may use a tenth of it."""

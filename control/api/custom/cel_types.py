@@ -8,13 +8,25 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any
 
-from control.api.cel.library.timestamps import timestamp
-from control.api.cel.types import BOOL, BYTES, DOUBLE, DURATION, DYN, INT, STRING, TIMESTAMP, Type, list_of, map_of
-from control.api.cel.values import Duration, KeyedList, unescape
-from control.api.checks.string_formats import schema_duration
-from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
-from control.api.serialization.pruning import EMBEDDED, INT_OR_STRING
-from control.api.serialization.scalars import JSON
+from knarr.control.api.cel.library.timestamps import timestamp
+from knarr.control.api.cel.types import (
+    BOOL,
+    BYTES,
+    DOUBLE,
+    DURATION,
+    DYN,
+    INT,
+    STRING,
+    TIMESTAMP,
+    Type,
+    list_of,
+    map_of,
+)
+from knarr.control.api.cel.values import Duration, KeyedList, unescape
+from knarr.control.api.checks.string_formats import schema_duration
+from knarr.control.api.custom.correlation import LIST_KEYS, LIST_TYPE
+from knarr.control.api.serialization.pruning import EMBEDDED, INT_OR_STRING
+from knarr.control.api.serialization.scalars import JSON
 
 Schema = Mapping[str, Any]
 

@@ -10,7 +10,7 @@ Source: apiserver, cel/common/equality.go.
 from collections.abc import Mapping
 from typing import Any
 
-from control.api.serialization.scalars import JSON
+from knarr.control.api.serialization.scalars import JSON
 
 LIST_TYPE, LIST_KEYS = "x-kubernetes-list-type", "x-kubernetes-list-map-keys"
 ABSENT: Any = object()

@@ -7,8 +7,8 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from control.api.errors import TooLarge
-from control.api.serialization.scalars import JSON
+from knarr.control.api.errors import TooLarge
+from knarr.control.api.serialization.scalars import JSON
 
 ADDED_BYTES_MAX = 3 << 20
 """The most bytes that defaults may add to one object. Each item of a long list could get a large default."""

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from control.api.formats.patterns import PatternError, regex
-from control.api.kind import Kind
-from control.api.meta import condition_is
-from control.api.serialization.custom_objects import PACKAGE, message_class, message_name
-from control.api.serialization.encode import encode
-from protos.k8s.apiextensions_v1_pb2 import (
+from knarr.control.api.formats.patterns import PatternError, regex
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import condition_is
+from knarr.control.api.serialization.custom_objects import PACKAGE, message_class, message_name
+from knarr.control.api.serialization.encode import encode
+from knarr.protos.k8s.apiextensions_v1_pb2 import (
     CustomResourceDefinition,
     CustomResourceDefinitionVersion,
     WebhookConversion,

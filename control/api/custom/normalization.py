@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from control.api.custom.defaulting import set_defaults
-from control.api.kind import Kind
-from control.api.serialization.custom_objects import content_of, set_content
-from control.api.serialization.pruning import prune
+from knarr.control.api.custom.defaulting import set_defaults
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.custom_objects import content_of, set_content
+from knarr.control.api.serialization.pruning import prune
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 
 def normalize(kind: Kind, obj: ApiObject) -> list[str]:

@@ -5,10 +5,10 @@ Source: apiextensions-apiserver, controller/status.
 
 from collections.abc import Iterable
 
-from control.api.groups import SERVED
-from control.api.meta import condition_is, find_condition, set_condition
-from control.api.serialization.encode import encode
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.control.api.groups import SERVED
+from knarr.control.api.meta import condition_is, find_condition, set_condition
+from knarr.control.api.serialization.encode import encode
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 RESOURCES, KINDS = ("plural", "singular", "shortNames"), ("kind", "listKind")
 """Two separate sets of names. Within a group, no two definitions share a name in either."""
@@ -23,7 +23,7 @@ def report_unevaluated_rules(definition: CustomResourceDefinition) -> None:
     conditions = definition.status.conditions
     if find_condition(conditions, RULES_CONDITION) is None:
         return
-    from control.api.custom.cel_rules import unevaluated_rules
+    from knarr.control.api.custom.cel_rules import unevaluated_rules
 
     rules: list[str] = []
     for version in definition.spec.versions:

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, events, head, indent_lines, table, timestamp
-from control.api.printers.common import NONE
+from knarr.control.api.describers.common import Lines, events, head, indent_lines, table, timestamp
+from knarr.control.api.printers.common import NONE
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.discovery_v1_pb2 import Endpoint, EndpointSlice
-    from protos.k8s.networking_v1_pb2 import IngressClass, IPAddress, ServiceCIDR
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.discovery_v1_pb2 import Endpoint, EndpointSlice
+    from knarr.protos.k8s.networking_v1_pb2 import IngressClass, IPAddress, ServiceCIDR
 
 UNSET = "<unset>"
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.describers.common import Lines, events, head, indent_lines, table, timestamp
-from control.api.printers.common import UNKNOWN
-from control.api.printers.policy import measurement
+from knarr.control.api.describers.common import Lines, events, head, indent_lines, table, timestamp
+from knarr.control.api.printers.common import UNKNOWN
+from knarr.control.api.printers.policy import measurement
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.autoscaling_v2_pb2 import (
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.autoscaling_v2_pb2 import (
         HorizontalPodAutoscaler,
         HorizontalPodAutoscalerSpec,
         HPAScalingRules,

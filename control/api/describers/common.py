@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
-from control.api.printers.common import NONE, UNSET, age
+from knarr.control.api.printers.common import NONE, UNSET, age
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.meta_v1_pb2 import MicroTime, ObjectMeta, Time
-    from protos.k8s.resource_pb2 import Quantity
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.meta_v1_pb2 import MicroTime, ObjectMeta, Time
+    from knarr.protos.k8s.resource_pb2 import Quantity
 
 Lines = list[str]
 

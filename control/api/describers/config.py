@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, events, head
+from knarr.control.api.describers.common import Lines, events, head
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def describe_config_map(config: core.ConfigMap, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:

@@ -6,13 +6,13 @@ import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.describers.common import Lines, events, head, indent_lines
-from control.api.formats.jsonpath import show
-from control.api.serialization.encode import without_managed_fields
+from knarr.control.api.describers.common import Lines, events, head, indent_lines
+from knarr.control.api.formats.jsonpath import show
+from knarr.control.api.serialization.encode import without_managed_fields
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def describe_object(obj: ApiObject, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.describers.common import Lines, events, mapping, visible_annotations
-from control.api.describers.service import ready_addresses
-from control.api.printers.common import NONE, first_of
+from knarr.control.api.describers.common import Lines, events, mapping, visible_annotations
+from knarr.control.api.describers.service import ready_addresses
+from knarr.control.api.printers.common import NONE, first_of
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressRule, IngressTLS
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressRule, IngressTLS
 
 BackendServices = Mapping[str, tuple[Any, Sequence[Any]] | None]
 """Services by name, each with its EndpointSlices; None if the service does not exist."""

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, controlled_by, events, head, timestamp
-from control.api.describers.workload import template
-from control.api.formats.times import human_duration
-from control.api.printers.common import NONE, UNSET, selector
+from knarr.control.api.describers.common import Lines, controlled_by, events, head, timestamp
+from knarr.control.api.describers.workload import template
+from knarr.control.api.formats.times import human_duration
+from knarr.control.api.printers.common import NONE, UNSET, selector
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.batch_v1_pb2 import CronJob, Job, JobSpec, JobStatus
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.batch_v1_pb2 import CronJob, Job, JobSpec, JobStatus
 
 INDEXES_MAX = 50
 """A longer list of completed indexes is cut at the next comma after this many characters."""

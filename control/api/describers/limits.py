@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, events, table
-from control.api.printers.common import int_or_string, selector
+from knarr.control.api.describers.common import Lines, events, table
+from knarr.control.api.printers.common import int_or_string, selector
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.policy_v1_pb2 import PodDisruptionBudget
-    from protos.k8s.scheduling_v1_pb2 import PriorityClass
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget
+    from knarr.protos.k8s.scheduling_v1_pb2 import PriorityClass
 
 SCOPES = {
     "Terminating": "Matches all pods that have an active deadline. These pods have a limited lifespan on a node before "

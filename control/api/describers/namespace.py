@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, head, indent_lines, table, timestamp
-from control.api.describers.limits import amounts, bounds, scopes
+from knarr.control.api.describers.common import Lines, head, indent_lines, table, timestamp
+from knarr.control.api.describers.limits import amounts, bounds, scopes
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def describe_namespace(

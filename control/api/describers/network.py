@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, head, indent_lines, local
-from control.api.printers.common import NONE, selector
+from knarr.control.api.describers.common import Lines, head, indent_lines, local
+from knarr.control.api.printers.common import NONE, selector
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.networking_v1_pb2 import (
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.networking_v1_pb2 import (
         NetworkPolicy,
         NetworkPolicyEgressRule,
         NetworkPolicyIngressRule,

@@ -6,15 +6,15 @@ from collections.abc import Mapping, Sequence
 from fractions import Fraction
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, events, head, quantities, table, timestamp
-from control.api.formats import quantity
-from control.api.printers.common import NONE, UNSET, age, join_or_none
-from control.api.printers.core import node_roles
+from knarr.control.api.describers.common import Lines, events, head, quantities, table, timestamp
+from knarr.control.api.formats import quantity
+from knarr.control.api.printers.common import NONE, UNSET, age, join_or_none
+from knarr.control.api.printers.core import node_roles
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.coordination_v1_pb2 import Lease
-    from protos.k8s.resource_pb2 import Quantity
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.coordination_v1_pb2 import Lease
+    from knarr.protos.k8s.resource_pb2 import Quantity
 
 SYSTEM_INFO = (
     ("Machine ID", "machineID"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.describers.common import (
+from knarr.control.api.describers.common import (
     Lines,
     controlled_by,
     events,
@@ -15,12 +15,12 @@ from control.api.describers.common import (
     quantities,
     timestamp,
 )
-from control.api.describers.volumes import volumes
-from control.api.printers.common import NONE
-from control.api.printers.pods import status_of
+from knarr.control.api.describers.volumes import volumes
+from knarr.control.api.printers.common import NONE
+from knarr.control.api.printers.pods import status_of
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def describe_pod(pod: core.Pod, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:

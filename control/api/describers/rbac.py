@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.describers.common import Lines, events, mapping, table, visible_annotations
-from control.api.printers.common import NONE
+from knarr.control.api.describers.common import Lines, events, mapping, table, visible_annotations
+from knarr.control.api.printers.common import NONE
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.rbac_v1_pb2 import ClusterRole, ClusterRoleBinding, Role, RoleBinding
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, ClusterRoleBinding, Role, RoleBinding
 
 COLUMNS = ("Resources", "Non-Resource URLs", "Resource Names", "Verbs")
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, events, head, indent_lines, table
-from control.api.printers.common import NONE, UNSET, address, first_of, int_or_string, join_or_none, labels
+from knarr.control.api.describers.common import Lines, events, head, indent_lines, table
+from knarr.control.api.printers.common import NONE, UNSET, address, first_of, int_or_string, join_or_none, labels
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.discovery_v1_pb2 import EndpointSlice
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 
 def describe_service(

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, events, head, indent_lines, visible_annotations
-from control.api.describers.volumes import volume_source
-from control.api.printers.common import NONE, UNSET, access_modes
-from control.api.storage.claims import DEFAULT_CLASS
+from knarr.control.api.describers.common import Lines, events, head, indent_lines, visible_annotations
+from knarr.control.api.describers.volumes import volume_source
+from knarr.control.api.printers.common import NONE, UNSET, access_modes
+from knarr.control.api.storage.claims import DEFAULT_CLASS
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.storage_v1_pb2 import StorageClass
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 
 def describe_claim(

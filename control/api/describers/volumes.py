@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.describers.common import Lines
-from control.api.printers.common import NONE, UNSET
+from knarr.control.api.describers.common import Lines
+from knarr.control.api.printers.common import NONE, UNSET
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def volumes(pod_volumes: Sequence[core.Volume], gap: str = "") -> Lines:

@@ -6,15 +6,24 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from control.api.describers.common import Lines, controlled_by, events, head, indent_lines, mapping, table, timestamp
-from control.api.describers.pod import containers, tolerations
-from control.api.describers.volumes import volumes
-from control.api.printers.common import NONE, int_or_string, labels, selector
+from knarr.control.api.describers.common import (
+    Lines,
+    controlled_by,
+    events,
+    head,
+    indent_lines,
+    mapping,
+    table,
+    timestamp,
+)
+from knarr.control.api.describers.pod import containers, tolerations
+from knarr.control.api.describers.volumes import volumes
+from knarr.control.api.printers.common import NONE, int_or_string, labels, selector
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
 
 
 def describe_replicas(

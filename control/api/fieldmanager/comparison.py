@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 
-from control.api import meta
-from control.api.fieldmanager.fieldsets import SELF, Tree
-from control.api.fieldmanager.structure import ATOM, Type, item_key
-from control.api.serialization.encode import encode
-from control.api.serialization.fields import Field, fields_of
+from knarr.control.api import meta
+from knarr.control.api.fieldmanager.fieldsets import SELF, Tree
+from knarr.control.api.fieldmanager.structure import ATOM, Type, item_key
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.fields import Field, fields_of
 
 SCALARS = frozenset((str, int, bool, float, bytes, type(None)))
 

@@ -13,11 +13,11 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
-from control.api.fieldmanager import fieldsets
-from control.api.fieldmanager.fieldsets import Tree
+from knarr.control.api.fieldmanager import fieldsets
+from knarr.control.api.fieldmanager.fieldsets import Tree
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 APPLY, UPDATE = "Apply", "Update"
 FIELDS_TYPE = "FieldsV1"

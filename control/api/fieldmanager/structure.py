@@ -14,16 +14,16 @@ from functools import cache
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.api.fieldmanager.fieldsets import SELF, Tree, has
-from control.api.kind import Kind
-from control.api.serialization.decode import class_of
-from control.api.serialization.fields import Field, fields_of
-from control.api.serialization.pruning import EMBEDDED, PRESERVE
-from control.api.serialization.scalars import JSON, describe
-from protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.control.api.fieldmanager.fieldsets import SELF, Tree, has
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.decode import class_of
+from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.control.api.serialization.pruning import EMBEDDED, PRESERVE
+from knarr.control.api.serialization.scalars import JSON, describe
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
 if TYPE_CHECKING:
-    from control.api.kind import MessageDescriptor
+    from knarr.control.api.kind import MessageDescriptor
 
 META_MEMBERS = ("apiVersion", "kind", "metadata")
 

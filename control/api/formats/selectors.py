@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from control.api.formats.selector_parser import SelectorError, field_terms, label_terms
-from protos.k8s.core_v1_pb2 import NodeSelector, NodeSelectorRequirement
-from protos.k8s.meta_v1_pb2 import LabelSelector
-from protos.k8s.policy_v1_pb2 import PodDisruptionBudget
+from knarr.control.api.formats.selector_parser import SelectorError, field_terms, label_terms
+from knarr.protos.k8s.core_v1_pb2 import NodeSelector, NodeSelectorRequirement
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ import time
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 
-from protos.k8s.meta_v1_pb2 import MicroTime, Time
+from knarr.protos.k8s.meta_v1_pb2 import MicroTime, Time
 
 RFC3339 = re.compile(r"(\d{4})-(\d\d)-(\d\d)[Tt](\d\d):(\d\d):(\d\d)(?:\.(\d{1,9})\d*)?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

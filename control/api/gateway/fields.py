@@ -6,7 +6,7 @@ A table maps a field to its type, to a tuple of its supported values, to a neste
 
 from typing import Any
 
-from control.api.serialization.custom_objects import content_of
+from knarr.control.api.serialization.custom_objects import content_of
 
 Fields = dict[str, Any]
 

@@ -4,13 +4,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from control.api import meta
-from control.api.gateway import fields, names
-from control.api.gateway.references import Cluster, Problem, Reference, check_grant
-from control.api.networking.ingress import certificate_problem
+from knarr.control.api import meta
+from knarr.control.api.gateway import fields, names
+from knarr.control.api.gateway.references import Cluster, Problem, Reference, check_grant
+from knarr.control.api.networking.ingress import certificate_problem
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 PROTOCOLS = ("HTTP", "HTTPS")
 

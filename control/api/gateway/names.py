@@ -3,7 +3,7 @@
 import hashlib
 import re
 
-from protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.core_v1_pb2 import Service
 
 GROUP = "gateway.networking.k8s.io"
 CLASSES, GATEWAYS = f"gatewayclasses.{GROUP}", f"gateways.{GROUP}"

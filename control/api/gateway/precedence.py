@@ -4,9 +4,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from control.api.gateway.gateways import Listener
-from control.api.gateway.references import intersect
-from control.api.gateway.routes import Route, Rule
+from knarr.control.api.gateway.gateways import Listener
+from knarr.control.api.gateway.references import intersect
+from knarr.control.api.gateway.routes import Route, Rule
 
 TLS_PROTOCOLS = ("https", "kubernetes.io/wss")
 """The values of ``appProtocol`` for backends that speak TLS."""
@@ -20,7 +20,7 @@ Match = dict[str, Any]
 
 
 class RouteMatch(NamedTuple):
-    """One match of a rule, for one pattern of ``control.api.networking.hostnames``."""
+    """One match of a rule, for one pattern of ``knarr.control.api.networking.hostnames``."""
 
     route: Route
     rule: Rule

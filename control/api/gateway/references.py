@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from control.api.gateway import fields, names
+from knarr.control.api.gateway import fields, names
 
 if TYPE_CHECKING:
     pass

@@ -5,17 +5,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from control.api import meta
-from control.api.formats.patterns import PatternError
-from control.api.formats.selectors import SelectorError, from_message
-from control.api.gateway import fields, names
-from control.api.gateway.gateways import Gateway, Listener, describe_unsupported
-from control.api.gateway.references import Cluster, Problem, Reference, check_grant, intersect
-from control.api.networking.route_patterns import compile_route_pattern
-from protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.control.api import meta
+from knarr.control.api.formats.patterns import PatternError
+from knarr.control.api.formats.selectors import SelectorError, from_message
+from knarr.control.api.gateway import fields, names
+from knarr.control.api.gateway.gateways import Gateway, Listener, describe_unsupported
+from knarr.control.api.gateway.references import Cluster, Problem, Reference, check_grant, intersect
+from knarr.control.api.networking.route_patterns import compile_route_pattern
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api import meta
-from control.api.gateway import fields, names
-from control.api.gateway.gateways import Gateway, Listener, describe_listeners
-from control.api.gateway.references import Problem
-from control.api.gateway.routes import Parent, Route
-from control.api.serialization.custom_objects import content_of
+from knarr.control.api import meta
+from knarr.control.api.gateway import fields, names
+from knarr.control.api.gateway.gateways import Gateway, Listener, describe_listeners
+from knarr.control.api.gateway.references import Problem
+from knarr.control.api.gateway.routes import Parent, Route
+from knarr.control.api.serialization.custom_objects import content_of
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 Status = dict[str, Any]
 MESSAGE_MAX = 32_768

@@ -3,7 +3,7 @@
 Most kinds are stored. The server computes ``MEASURED`` and ``ANSWERED`` kinds for each request.
 """
 
-from control.api.groups import (
+from knarr.control.api.groups import (
     admissionregistration,
     apiextensions,
     apiregistration,
@@ -27,7 +27,7 @@ from control.api.groups import (
     scheduling,
     storage,
 )
-from control.api.kind import Kind
+from knarr.control.api.kind import Kind
 
 SERVED: tuple[Kind, ...] = (
     *core.KINDS,

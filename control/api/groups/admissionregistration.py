@@ -1,6 +1,6 @@
 """The kinds of admissionregistration.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("admissionregistration.k8s.io", "v1")
 
@@ -10,8 +10,8 @@ KINDS = (
         "validatingwebhookconfigurations",
         namespaced=False,
         categories="api-extensions",
-        defaults="control.api.admission.webhook_defaults:default_webhooks",
-        validation="control.api.validation.webhooks:validate_validating_webhooks",
+        defaults="knarr.control.api.admission.webhook_defaults:default_webhooks",
+        validation="knarr.control.api.validation.webhooks:validate_validating_webhooks",
         columns="NAME|WEBHOOKS=len(Webhooks)|AGE",
     ),
     GROUP.kind(
@@ -19,8 +19,8 @@ KINDS = (
         "mutatingwebhookconfigurations",
         namespaced=False,
         categories="api-extensions",
-        defaults="control.api.admission.webhook_defaults:default_mutating_webhooks",
-        validation="control.api.validation.webhooks:validate_mutating_webhooks",
+        defaults="knarr.control.api.admission.webhook_defaults:default_mutating_webhooks",
+        validation="knarr.control.api.validation.webhooks:validate_mutating_webhooks",
         columns="NAME|WEBHOOKS=len(Webhooks)|AGE",
     ),
     GROUP.kind(
@@ -29,41 +29,41 @@ KINDS = (
         namespaced=False,
         subresources="status",
         categories="api-extensions",
-        defaults="control.api.admission.webhook_defaults:default_policy",
-        validation="control.api.validation.policies:validate_validating_policy",
-        status_validation="control.api.validation.statuses:validate_policy_status",
-        completion="control.apiserver.background.policy_status:complete_policy",
+        defaults="knarr.control.api.admission.webhook_defaults:default_policy",
+        validation="knarr.control.api.validation.policies:validate_validating_policy",
+        status_validation="knarr.control.api.validation.statuses:validate_policy_status",
+        completion="knarr.control.apiserver.background.policy_status:complete_policy",
         columns="NAME|VALIDATIONS=len(spec.validations)|PARAMKIND|AGE",
-        cells="control.api.printers.admission:policy_cells",
+        cells="knarr.control.api.printers.admission:policy_cells",
     ),
     GROUP.kind(
         "ValidatingAdmissionPolicyBinding",
         "validatingadmissionpolicybindings",
         namespaced=False,
         categories="api-extensions",
-        defaults="control.api.admission.webhook_defaults:default_binding",
-        validation="control.api.validation.policies:validate_validating_binding",
+        defaults="knarr.control.api.admission.webhook_defaults:default_binding",
+        validation="knarr.control.api.validation.policies:validate_validating_binding",
         columns="NAME|POLICYNAME=spec.policyName|PARAMREF|AGE",
-        cells="control.api.printers.admission:binding_cells",
+        cells="knarr.control.api.printers.admission:binding_cells",
     ),
     GROUP.kind(
         "MutatingAdmissionPolicy",
         "mutatingadmissionpolicies",
         namespaced=False,
         categories="api-extensions",
-        defaults="control.api.admission.webhook_defaults:default_policy",
-        validation="control.api.validation.policies:validate_mutating_policy",
+        defaults="knarr.control.api.admission.webhook_defaults:default_policy",
+        validation="knarr.control.api.validation.policies:validate_mutating_policy",
         columns="NAME|MUTATIONS=len(spec.mutations)|PARAMKIND|AGE",
-        cells="control.api.printers.admission:policy_cells",
+        cells="knarr.control.api.printers.admission:policy_cells",
     ),
     GROUP.kind(
         "MutatingAdmissionPolicyBinding",
         "mutatingadmissionpolicybindings",
         namespaced=False,
         categories="api-extensions",
-        defaults="control.api.admission.webhook_defaults:default_binding",
-        validation="control.api.validation.policies:validate_binding",
+        defaults="knarr.control.api.admission.webhook_defaults:default_binding",
+        validation="knarr.control.api.validation.policies:validate_binding",
         columns="NAME|POLICYNAME=spec.policyName|PARAMREF|AGE",
-        cells="control.api.printers.admission:binding_cells",
+        cells="knarr.control.api.printers.admission:binding_cells",
     ),
 )

@@ -1,6 +1,6 @@
 """The kinds of apiextensions.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("apiextensions.k8s.io", "v1")
 
@@ -14,14 +14,14 @@ KINDS = (
         categories="api-extensions",
         stored_as_json=True,
         storage_path="apiextensions.k8s.io/customresourcedefinitions",
-        defaults="control.api.defaults:default_definition",
-        validation="control.api.validation.definitions:validate_definition",
-        warnings="control.api.validation.definitions:format_warnings",
-        update_validation="control.api.validation.definitions:validate_definition_update",
-        on_create="control.apiserver.admission.strategy:create_definition",
-        on_update="control.apiserver.admission.strategy:update_definition",
-        settlement="control.apiserver.objects.allocation:settle_definition",
+        defaults="knarr.control.api.defaults:default_definition",
+        validation="knarr.control.api.validation.definitions:validate_definition",
+        warnings="knarr.control.api.validation.definitions:format_warnings",
+        update_validation="knarr.control.api.validation.definitions:validate_definition_update",
+        on_create="knarr.control.apiserver.admission.strategy:create_definition",
+        on_update="knarr.control.apiserver.admission.strategy:update_definition",
+        settlement="knarr.control.apiserver.objects.allocation:settle_definition",
         columns="NAME|CREATED AT",
-        cells="control.api.printers.core:created_at",
+        cells="knarr.control.api.printers.core:created_at",
     ),
 )

@@ -1,6 +1,6 @@
 """The kinds of apiregistration.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("apiregistration.k8s.io", "v1")
 
@@ -11,10 +11,10 @@ KINDS = (
         namespaced=False,
         subresources="status",
         categories="api-extensions",
-        defaults="control.api.defaults:default_api_service",
-        validation="control.api.validation.apiservices:validate_api_service",
-        status_validation="control.api.validation.conditions:validate_condition_statuses",
+        defaults="knarr.control.api.defaults:default_api_service",
+        validation="knarr.control.api.validation.apiservices:validate_api_service",
+        status_validation="knarr.control.api.validation.conditions:validate_condition_statuses",
         columns="NAME|SERVICE|AVAILABLE|AGE",
-        cells="control.api.printers.extensions:api_service_cells",
+        cells="knarr.control.api.printers.extensions:api_service_cells",
     ),
 )

@@ -1,7 +1,7 @@
 """The kinds of authentication.k8s.io/v1."""
 
-from control.api.groups.group import Group
-from control.api.kind import ANSWERED
+from knarr.control.api.groups.group import Group
+from knarr.control.api.kind import ANSWERED
 
 GROUP = Group("authentication.k8s.io", "v1")
 
@@ -17,6 +17,6 @@ KINDS = (
         "tokenreviews",
         namespaced=False,
         source=ANSWERED,
-        completion="control.apiserver.objects.account_tokens:review_token",
+        completion="knarr.control.apiserver.objects.account_tokens:review_token",
     ),
 )

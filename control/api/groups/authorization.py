@@ -1,7 +1,7 @@
 """The kinds of authorization.k8s.io/v1."""
 
-from control.api.groups.group import Group
-from control.api.kind import ANSWERED
+from knarr.control.api.groups.group import Group
+from knarr.control.api.kind import ANSWERED
 
 GROUP = Group("authorization.k8s.io", "v1")
 

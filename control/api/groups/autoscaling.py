@@ -1,6 +1,6 @@
 """The kinds of autoscaling/v2 and autoscaling/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP, OLDER = Group("autoscaling", "v2"), Group("autoscaling", "v1")
 
@@ -12,12 +12,12 @@ KINDS = (
         namespaced=True,
         subresources="status",
         categories="all",
-        defaults="control.api.defaults:default_autoscaler",
-        validation="control.api.validation.autoscaling:validate_autoscaler",
-        status_validation="control.api.validation.statuses:validate_autoscaler_status",
+        defaults="knarr.control.api.defaults:default_autoscaler",
+        validation="knarr.control.api.validation.autoscaling:validate_autoscaler",
+        status_validation="knarr.control.api.validation.statuses:validate_autoscaler_status",
         columns="NAME|REFERENCE|TARGETS|MINPODS|MAXPODS=spec.maxReplicas|REPLICAS=status.currentReplicas|AGE",
-        cells="control.api.printers.policy:autoscaler_cells",
-        description="control.api.describers.autoscaler:describe_autoscaler",
+        cells="knarr.control.api.printers.policy:autoscaler_cells",
+        description="knarr.control.api.describers.autoscaler:describe_autoscaler",
     ),
     OLDER.kind(
         "HorizontalPodAutoscaler",
@@ -27,7 +27,7 @@ KINDS = (
         subresources="status",
         categories="all",
         stored_as="autoscaling/v2",
-        to_stored="control.api.versions.autoscaling:to_stored",
-        from_stored="control.api.versions.autoscaling:from_stored",
+        to_stored="knarr.control.api.versions.autoscaling:to_stored",
+        from_stored="knarr.control.api.versions.autoscaling:from_stored",
     ),
 )

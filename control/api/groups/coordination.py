@@ -1,6 +1,6 @@
 """The kinds of coordination.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("coordination.k8s.io", "v1")
 
@@ -9,7 +9,7 @@ KINDS = (
         "Lease",
         "leases",
         namespaced=True,
-        validation="control.api.validation.cluster:validate_lease",
+        validation="knarr.control.api.validation.cluster:validate_lease",
         columns="NAME|HOLDER=spec.holderIdentity|AGE",
     ),
 )

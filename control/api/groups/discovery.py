@@ -1,6 +1,6 @@
 """The kinds of discovery.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("discovery.k8s.io", "v1")
 
@@ -9,12 +9,12 @@ KINDS = (
         "EndpointSlice",
         "endpointslices",
         namespaced=True,
-        defaults="control.api.defaults:default_endpoint_slice",
-        validation="control.api.validation.endpoints:validate_endpoint_slice",
-        warnings="control.api.admission.warnings:endpoint_slice_warnings",
-        update_validation="control.api.validation.endpoints:validate_endpoint_slice_update",
+        defaults="knarr.control.api.defaults:default_endpoint_slice",
+        validation="knarr.control.api.validation.endpoints:validate_endpoint_slice",
+        warnings="knarr.control.api.admission.warnings:endpoint_slice_warnings",
+        update_validation="knarr.control.api.validation.endpoints:validate_endpoint_slice_update",
         columns="NAME|ADDRESSTYPE=addressType|PORTS|ENDPOINTS|AGE",
-        cells="control.api.printers.network:endpoint_slice_cells",
-        description="control.api.describers.addresses:describe_slice",
+        cells="knarr.control.api.printers.network:endpoint_slice_cells",
+        description="knarr.control.api.describers.addresses:describe_slice",
     ),
 )

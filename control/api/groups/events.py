@@ -1,6 +1,6 @@
 """The kinds of events.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("events.k8s.io", "v1")
 
@@ -11,10 +11,10 @@ KINDS = (
         short_names="ev",
         namespaced=True,
         stored_as="v1",
-        to_stored="control.api.versions.events:to_stored",
-        from_stored="control.api.versions.events:from_stored",
-        validation="control.api.versions.events:validate",
-        update_validation="control.api.versions.events:validate_update",
-        fields="control.api.selectable:EVENT",
+        to_stored="knarr.control.api.versions.events:to_stored",
+        from_stored="knarr.control.api.versions.events:from_stored",
+        validation="knarr.control.api.versions.events:validate",
+        update_validation="knarr.control.api.versions.events:validate_update",
+        fields="knarr.control.api.selectable:EVENT",
     ),
 )

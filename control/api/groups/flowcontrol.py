@@ -1,6 +1,6 @@
 """The kinds of flowcontrol.apiserver.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("flowcontrol.apiserver.k8s.io", "v1")
 
@@ -10,24 +10,24 @@ KINDS = (
         "flowschemas",
         namespaced=False,
         subresources="status",
-        defaults="control.api.defaults:default_flow_schema",
-        validation="control.api.validation.flowcontrol:validate_flow_schema",
-        status_validation="control.api.validation.conditions:validate_named_conditions",
-        completion="control.apiserver.background.flow_schema_status:complete_schema",
+        defaults="knarr.control.api.defaults:default_flow_schema",
+        validation="knarr.control.api.validation.flowcontrol:validate_flow_schema",
+        status_validation="knarr.control.api.validation.conditions:validate_named_conditions",
+        completion="knarr.control.apiserver.background.flow_schema_status:complete_schema",
         columns="NAME|PRIORITYLEVEL=spec.priorityLevelConfiguration.name or <none>"
         "|MATCHINGPRECEDENCE=spec.matchingPrecedence|DISTINGUISHERMETHOD=spec.distinguisherMethod.type or <none>|AGE"
         "|MISSINGPL",
-        cells="control.api.printers.flowcontrol:flow_schema_cells",
+        cells="knarr.control.api.printers.flowcontrol:flow_schema_cells",
     ),
     GROUP.kind(
         "PriorityLevelConfiguration",
         "prioritylevelconfigurations",
         namespaced=False,
         subresources="status",
-        defaults="control.api.defaults:default_priority_level",
-        validation="control.api.validation.flowcontrol:validate_priority_level",
-        status_validation="control.api.validation.conditions:validate_named_conditions",
+        defaults="knarr.control.api.defaults:default_priority_level",
+        validation="knarr.control.api.validation.flowcontrol:validate_priority_level",
+        status_validation="knarr.control.api.validation.conditions:validate_named_conditions",
         columns="NAME|TYPE=spec.type|NOMINALCONCURRENCYSHARES|QUEUES|HANDSIZE|QUEUELENGTHLIMIT|AGE",
-        cells="control.api.printers.flowcontrol:priority_level_cells",
+        cells="knarr.control.api.printers.flowcontrol:priority_level_cells",
     ),
 )

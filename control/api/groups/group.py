@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any
 
-from control.api.kind import Kind
+from knarr.control.api.kind import Kind
 
 
 @dataclass(frozen=True)

@@ -1,7 +1,7 @@
 """The kinds of metrics.k8s.io/v1beta1."""
 
-from control.api.groups.group import Group
-from control.api.kind import MEASURED
+from knarr.control.api.groups.group import Group
+from knarr.control.api.kind import MEASURED
 
 GROUP = Group("metrics.k8s.io", "v1beta1")
 

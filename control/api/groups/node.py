@@ -1,6 +1,6 @@
 """The kinds of node.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("node.k8s.io", "v1")
 
@@ -9,8 +9,8 @@ KINDS = (
         "RuntimeClass",
         "runtimeclasses",
         namespaced=False,
-        validation="control.api.validation.node:validate_runtime_class",
-        update_validation="control.api.validation.node:validate_runtime_class_update",
+        validation="knarr.control.api.validation.node:validate_runtime_class",
+        update_validation="knarr.control.api.validation.node:validate_runtime_class_update",
         columns="NAME|HANDLER=handler|AGE",
     ),
 )

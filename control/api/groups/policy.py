@@ -1,6 +1,6 @@
 """The kinds of policy/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("policy", "v1")
 
@@ -11,11 +11,11 @@ KINDS = (
         short_names="pdb",
         namespaced=True,
         subresources="status",
-        names="control.api.checks.names:path_segment",
-        validation="control.api.validation.workloads:validate_budget",
-        status_validation="control.api.validation.statuses:validate_budget_status",
+        names="knarr.control.api.checks.names:path_segment",
+        validation="knarr.control.api.validation.workloads:validate_budget",
+        status_validation="knarr.control.api.validation.statuses:validate_budget_status",
         columns="NAME|MIN AVAILABLE|MAX UNAVAILABLE|ALLOWED DISRUPTIONS=status.disruptionsAllowed|AGE",
-        cells="control.api.printers.policy:budget_cells",
-        description="control.api.describers.limits:describe_budget",
+        cells="knarr.control.api.printers.policy:budget_cells",
+        description="knarr.control.api.describers.limits:describe_budget",
     ),
 )

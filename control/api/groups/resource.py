@@ -1,6 +1,6 @@
 """The kinds of resource.k8s.io/v1 (Dynamic Resource Allocation)."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("resource.k8s.io", "v1")
 
@@ -9,37 +9,37 @@ KINDS = (
         "DeviceClass",
         "deviceclasses",
         namespaced=False,
-        validation="control.api.validation.devices:validate_class",
+        validation="knarr.control.api.validation.devices:validate_class",
     ),
     GROUP.kind(
         "ResourceClaim",
         "resourceclaims",
         namespaced=True,
         subresources="status",
-        defaults="control.api.defaults:default_resource_claim",
-        validation="control.api.validation.devices:validate_claim",
-        update_validation="control.api.validation.devices:validate_claim_update",
-        on_status="control.apiserver.admission.strategy:update_resource_claim_status",
+        defaults="knarr.control.api.defaults:default_resource_claim",
+        validation="knarr.control.api.validation.devices:validate_claim",
+        update_validation="knarr.control.api.validation.devices:validate_claim_update",
+        on_status="knarr.control.apiserver.admission.strategy:update_resource_claim_status",
         status_is_checked=True,
         columns="NAME|STATE|AGE",
-        cells="control.api.printers.resource:claim_cells",
+        cells="knarr.control.api.printers.resource:claim_cells",
     ),
     GROUP.kind(
         "ResourceClaimTemplate",
         "resourceclaimtemplates",
         namespaced=True,
-        defaults="control.api.defaults:default_resource_claim_template",
-        validation="control.api.validation.devices:validate_template",
-        update_validation="control.api.validation.devices:validate_spec_update",
+        defaults="knarr.control.api.defaults:default_resource_claim_template",
+        validation="knarr.control.api.validation.devices:validate_template",
+        update_validation="knarr.control.api.validation.devices:validate_spec_update",
     ),
     GROUP.kind(
         "ResourceSlice",
         "resourceslices",
         namespaced=False,
-        validation="control.api.validation.devices:validate_slice",
-        update_validation="control.api.validation.devices:validate_slice_update",
-        fields="control.api.selectable:RESOURCE_SLICE",
+        validation="knarr.control.api.validation.devices:validate_slice",
+        update_validation="knarr.control.api.validation.devices:validate_slice_update",
+        fields="knarr.control.api.selectable:RESOURCE_SLICE",
         columns="NAME|NODE|DRIVER=spec.driver|POOL=spec.pool.name|AGE",
-        cells="control.api.printers.resource:slice_cells",
+        cells="knarr.control.api.printers.resource:slice_cells",
     ),
 )

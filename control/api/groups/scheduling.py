@@ -1,6 +1,6 @@
 """The kinds of scheduling.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("scheduling.k8s.io", "v1")
 
@@ -10,10 +10,10 @@ KINDS = (
         "priorityclasses",
         short_names="pc",
         namespaced=False,
-        defaults="control.api.defaults:default_priority_class",
-        validation="control.api.validation.scheduling:validate_priority_class",
-        update_validation="control.api.validation.scheduling:validate_priority_class_update",
+        defaults="knarr.control.api.defaults:default_priority_class",
+        validation="knarr.control.api.validation.scheduling:validate_priority_class",
+        update_validation="knarr.control.api.validation.scheduling:validate_priority_class_update",
         columns="NAME|VALUE=value|GLOBAL-DEFAULT=globalDefault|AGE|PREEMPTIONPOLICY=preemptionPolicy",
-        description="control.api.describers.limits:describe_priority_class",
+        description="knarr.control.api.describers.limits:describe_priority_class",
     ),
 )

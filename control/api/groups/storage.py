@@ -1,6 +1,6 @@
 """The kinds of storage.k8s.io/v1."""
 
-from control.api.groups.group import Group
+from knarr.control.api.groups.group import Group
 
 GROUP = Group("storage.k8s.io", "v1")
 
@@ -10,42 +10,42 @@ KINDS = (
         "storageclasses",
         short_names="sc",
         namespaced=False,
-        defaults="control.api.defaults:default_storage_class",
-        validation="control.api.validation.storage:validate_storage_class",
-        warnings="control.api.admission.warnings:storage_class_warnings",
-        update_validation="control.api.validation.storage:validate_storage_class_update",
+        defaults="knarr.control.api.defaults:default_storage_class",
+        validation="knarr.control.api.validation.storage:validate_storage_class",
+        warnings="knarr.control.api.admission.warnings:storage_class_warnings",
+        update_validation="knarr.control.api.validation.storage:validate_storage_class_update",
         columns="NAME|PROVISIONER=provisioner|RECLAIMPOLICY=reclaimPolicy or Delete"
         "|VOLUMEBINDINGMODE=volumeBindingMode or Immediate|ALLOWVOLUMEEXPANSION=allowVolumeExpansion|AGE",
-        cells="control.api.printers.storage:storage_class_cells",
-        description="control.api.describers.storage:describe_storage_class",
+        cells="knarr.control.api.printers.storage:storage_class_cells",
+        description="knarr.control.api.describers.storage:describe_storage_class",
     ),
     GROUP.kind(
         "CSIDriver",
         "csidrivers",
         namespaced=False,
-        defaults="control.api.defaults:default_storage_driver",
-        validation="control.api.validation.csi:validate_driver",
-        update_validation="control.api.validation.csi:validate_driver_update",
-        warnings="control.api.admission.warnings:driver_warnings",
+        defaults="knarr.control.api.defaults:default_storage_driver",
+        validation="knarr.control.api.validation.csi:validate_driver",
+        update_validation="knarr.control.api.validation.csi:validate_driver_update",
+        warnings="knarr.control.api.admission.warnings:driver_warnings",
         columns="NAME|ATTACHREQUIRED=spec.attachRequired|PODINFOONMOUNT=spec.podInfoOnMount"
         "|STORAGECAPACITY=spec.storageCapacity|TOKENREQUESTS|REQUIRESREPUBLISH=spec.requiresRepublish"
         "|MODES=spec.volumeLifecycleModes or <none>|AGE",
-        cells="control.api.printers.storage:driver_cells",
+        cells="knarr.control.api.printers.storage:driver_cells",
     ),
     GROUP.kind(
         "CSINode",
         "csinodes",
         namespaced=False,
-        validation="control.api.validation.csi:validate_node",
-        update_validation="control.api.validation.csi:validate_node_update",
+        validation="knarr.control.api.validation.csi:validate_node",
+        update_validation="knarr.control.api.validation.csi:validate_node_update",
         columns="NAME|DRIVERS=len(spec.drivers)|AGE",
     ),
     GROUP.kind(
         "CSIStorageCapacity",
         "csistoragecapacities",
         namespaced=True,
-        validation="control.api.validation.csi:validate_capacity",
-        update_validation="control.api.validation.csi:validate_capacity_update",
+        validation="knarr.control.api.validation.csi:validate_capacity",
+        update_validation="knarr.control.api.validation.csi:validate_capacity_update",
         columns="NAME|STORAGECLASSNAME=storageClassName|CAPACITY=capacity.string or <unset>",
     ),
     GROUP.kind(
@@ -53,10 +53,10 @@ KINDS = (
         "volumeattachments",
         namespaced=False,
         subresources="status",
-        validation="control.api.validation.csi:validate_attachment",
-        update_validation="control.api.validation.csi:validate_attachment_update",
+        validation="knarr.control.api.validation.csi:validate_attachment",
+        update_validation="knarr.control.api.validation.csi:validate_attachment_update",
         status_is_checked=True,
-        fields="control.api.selectable:ATTACHMENT",
+        fields="knarr.control.api.selectable:ATTACHMENT",
         columns="NAME|ATTACHER=spec.attacher|PV=spec.source.persistentVolumeName|NODE=spec.nodeName"
         "|ATTACHED=status.attached|AGE",
     ),
@@ -65,8 +65,8 @@ KINDS = (
         "volumeattributesclasses",
         short_names="vac",
         namespaced=False,
-        validation="control.api.validation.csi:validate_attributes_class",
-        update_validation="control.api.validation.csi:validate_attributes_class_update",
+        validation="knarr.control.api.validation.csi:validate_attributes_class",
+        update_validation="knarr.control.api.validation.csi:validate_attributes_class_update",
         columns="NAME|DRIVERNAME=driverName|AGE",
     ),
 )

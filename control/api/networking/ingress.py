@@ -3,9 +3,9 @@
 from collections.abc import Callable, Container, Iterator, Mapping
 from functools import lru_cache
 
-from control.api.networking.ingress_annotations import AUTH_SECRET, auth_secret_name
-from protos.k8s.core_v1_pb2 import Secret
-from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
+from knarr.control.api.networking.ingress_annotations import AUTH_SECRET, auth_secret_name
+from knarr.protos.k8s.core_v1_pb2 import Secret
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
 CONTROLLER = "knarr.dev/ingress"
 """``spec.controller`` of the classes whose ingresses the proxies serve."""

@@ -9,10 +9,10 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from control.api.formats.patterns import PatternError
-from control.api.networking.route_patterns import compile_route_pattern
-from protos.k8s.core_v1_pb2 import Secret
-from protos.k8s.networking_v1_pb2 import Ingress
+from knarr.control.api.formats.patterns import PatternError
+from knarr.control.api.networking.route_patterns import compile_route_pattern
+from knarr.protos.k8s.core_v1_pb2 import Secret
+from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 NGINX = "nginx.ingress.kubernetes.io/"
 SUPPORTED = {

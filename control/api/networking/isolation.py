@@ -12,12 +12,12 @@ from functools import cached_property
 from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
-from control.api.formats.selectors import from_message
+from knarr.control.api.formats.selectors import from_message
 from knarr.network import ranges
 from knarr.network.ranges import EVERYWHERE, Ranges
-from protos.k8s.core_v1_pb2 import Namespace, Node, Pod
-from protos.k8s.meta_v1_pb2 import LabelSelector
-from protos.k8s.networking_v1_pb2 import (
+from knarr.protos.k8s.core_v1_pb2 import Namespace, Node, Pod
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.protos.k8s.networking_v1_pb2 import (
     IPBlock,
     NetworkPolicy,
     NetworkPolicyEgressRule,

@@ -7,11 +7,11 @@ one of the oldest Ingress.
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from control.api import meta
-from control.api.networking.ingress import is_served
-from control.api.networking.ingress_annotations import NGINX, is_expression
-from protos.k8s.core_v1_pb2 import Service, ServicePort
-from protos.k8s.networking_v1_pb2 import HTTPIngressPath, Ingress, IngressBackend, IngressClass
+from knarr.control.api import meta
+from knarr.control.api.networking.ingress import is_served
+from knarr.control.api.networking.ingress_annotations import NGINX, is_expression
+from knarr.protos.k8s.core_v1_pb2 import Service, ServicePort
+from knarr.protos.k8s.networking_v1_pb2 import HTTPIngressPath, Ingress, IngressBackend, IngressClass
 
 REWRITE = "knarr.dev/rewrite-target"
 """Annotation of an ingress: the path that the backends get in place of the rule's path."""

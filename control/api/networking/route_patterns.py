@@ -8,7 +8,7 @@ import re
 import warnings
 from typing import Any
 
-from control.api.formats.patterns import PatternError, regex
+from knarr.control.api.formats.patterns import PatternError, regex
 
 _MISREAD = re.compile(r"\[:\^?[a-z]+:\]|\{,")
 """Python takes a POSIX class for a set of characters, and ``{,3}`` for a repetition."""

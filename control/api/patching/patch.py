@@ -11,12 +11,12 @@ import json
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any
 
-from control.api.serialization.decode import class_of
-from control.api.serialization.fields import Field, fields_of
-from control.api.serialization.scalars import JSON, describe
+from knarr.control.api.serialization.decode import class_of
+from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.control.api.serialization.scalars import JSON, describe
 
 if TYPE_CHECKING:
-    from control.api.kind import MessageDescriptor
+    from knarr.control.api.kind import MessageDescriptor
 
 DIRECTIVE, RETAIN = "$patch", "$retainKeys"
 ORDER, DELETE_PRIMITIVES = "$setElementOrder/", "$deleteFromPrimitiveList/"

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
-from control.api.patching.patch import (
+from knarr.control.api.patching.patch import (
     DELETE_PRIMITIVES,
     DIRECTIVE,
     ORDER,
@@ -26,11 +26,11 @@ from control.api.patching.patch import (
     find_field,
     strategic,
 )
-from control.api.serialization.fields import Field
-from control.api.serialization.scalars import JSON
+from knarr.control.api.serialization.fields import Field
+from knarr.control.api.serialization.scalars import JSON
 
 if TYPE_CHECKING:
-    from control.api.kind import MessageDescriptor
+    from knarr.control.api.kind import MessageDescriptor
 
 Object = dict[str, Any]
 ItemId = tuple[str, int]

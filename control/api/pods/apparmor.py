@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 APPARMOR_CONTAINER = "container.apparmor.security.beta.kubernetes.io/"
 TYPES = {"runtime/default": "RuntimeDefault", "unconfined": "Unconfined"}

@@ -7,8 +7,8 @@ until it has clearly outlived its last run.
 The web UI runs in the browser, and has ``is_failing`` in JavaScript (``status.js``). One table tests both.
 """
 
-from control.api.pods.restarts import should_restart
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.pods.restarts import should_restart
+from knarr.protos.k8s import core_v1_pb2 as core
 
 STABLE_S = 10
 """By how much a container must outlive its last run to no longer count as crashing, in seconds."""

@@ -5,10 +5,10 @@ Source: Kubernetes' page "Dynamic Resource Allocation".
 
 from typing import TYPE_CHECKING
 
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerReference
+    from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerReference
 
 PROTECTION = "resource.kubernetes.io/delete-protection"
 """The finalizer of a claim that has allocated devices."""
@@ -42,7 +42,7 @@ def lacks_claims(pod: core.Pod) -> bool:
 
 def reference_to(pod: core.Pod) -> "ResourceClaimConsumerReference":
     """The pod's entry for a claim's ``reservedFor``."""
-    from protos.k8s.resource_v1_pb2 import ResourceClaimConsumerReference
+    from knarr.protos.k8s.resource_v1_pb2 import ResourceClaimConsumerReference
 
     return ResourceClaimConsumerReference(resource="pods", name=pod.metadata.name, uid=pod.metadata.uid)
 

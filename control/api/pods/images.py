@@ -7,10 +7,10 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Any
 
-from control.api.kind import Kind
-from control.api.kinds import Kinds, by_name
-from control.api.pods.references import containers_of
-from control.api.serialization.custom_objects import PACKAGE
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import Kinds, by_name
+from knarr.control.api.pods.references import containers_of
+from knarr.control.api.serialization.custom_objects import PACKAGE
 
 LIST_NAMESPACE, LIST_NAME, LIST_KEY = "kube-system", "knarr-workload-images", "images"
 """The ConfigMap with the images of all workloads, a line each. Only a cluster of 'ctl up --kubernetes' has it."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def merge_label_keys(pod: core.Pod) -> None:

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.scheduling_v1_pb2 import PriorityClass
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.scheduling_v1_pb2 import PriorityClass
 
 USER_MAX = 1_000_000_000
 """The highest value of a priority class that users create."""

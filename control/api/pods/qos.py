@@ -2,8 +2,8 @@
 
 from fractions import Fraction
 
-from control.api.formats.quantity import resource_value
-from protos.k8s.core_v1_pb2 import Pod, ResourceRequirements
+from knarr.control.api.formats.quantity import resource_value
+from knarr.protos.k8s.core_v1_pb2 import Pod, ResourceRequirements
 
 RESOURCES = ("cpu", "memory")
 

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from control.api.pods import devices
-from control.api.storage import claims
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.pods import devices
+from knarr.control.api.storage import claims
+from knarr.protos.k8s import core_v1_pb2 as core
 
 Reference = tuple[str, str]
 """The plural of a kind and the name of an object in the pod's namespace."""

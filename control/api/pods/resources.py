@@ -3,9 +3,9 @@
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 
-from control.api.formats import quantity
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_pb2 import Quantity
+from knarr.control.api.formats import quantity
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_pb2 import Quantity
 
 HUGE_PAGES = "hugepages-"
 """The name prefix of huge page resources."""

@@ -3,7 +3,7 @@
 Source: kubernetes.io, Pod Lifecycle.
 """
 
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 RESTART_ALL = "RestartAllContainers"
 """The action of a restart rule that restarts the whole pod."""

@@ -4,7 +4,7 @@ Source: Kubernetes' task "Create static Pods"; the annotations are in its refere
 Taints".
 """
 
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 SOURCE, HASH = "kubernetes.io/config.source", "kubernetes.io/config.hash"
 """Annotations of a static pod: its source (``file``), and the hash of its manifest."""

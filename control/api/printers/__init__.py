@@ -6,15 +6,15 @@ compute the other cells.
 
 from functools import cache
 
-from control.api.kind import Kind, load
-from control.api.kinds import stored_kind
-from control.api.printers.model import Printer
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.kinds import stored_kind
+from knarr.control.api.printers.model import Printer
 
 
 def printer_of(kind: Kind) -> Printer:
     """The printer of ``kind``."""
     if kind.custom:
-        from control.api.printers.custom import CustomPrinter
+        from knarr.control.api.printers.custom import CustomPrinter
 
         return CustomPrinter(kind)
     return _built_in(kind)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from control.api.printers.common import UNSET
+from knarr.control.api.printers.common import UNSET
 
 if TYPE_CHECKING:
-    from protos.k8s.admissionregistration_v1_pb2 import (
+    from knarr.protos.k8s.admissionregistration_v1_pb2 import (
         MutatingAdmissionPolicy,
         MutatingAdmissionPolicyBinding,
         ValidatingAdmissionPolicy,

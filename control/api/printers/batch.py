@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from control.api.formats.times import human_duration
-from control.api.printers.common import NONE, age
+from knarr.control.api.formats.times import human_duration
+from knarr.control.api.printers.common import NONE, age
 
 if TYPE_CHECKING:
-    from protos.k8s.batch_v1_pb2 import CronJob, Job
+    from knarr.protos.k8s.batch_v1_pb2 import CronJob, Job
 
 STATES = (
     ("Complete", "Complete"),

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from control.api.formats.times import human_duration
-from control.api.printers.common import NONE
+from knarr.control.api.formats.times import human_duration
+from knarr.control.api.printers.common import NONE
 
 if TYPE_CHECKING:
-    from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+    from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 
 def request_cells(request: CertificateSigningRequest, now_s: float) -> dict[str, str]:

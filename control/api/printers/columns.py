@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from control.api.kind import Kind, label_of
-from control.api.printers import printer_of
-from control.api.printers.common import labels
+from knarr.control.api.kind import Kind, label_of
+from knarr.control.api.printers import printer_of
+from knarr.control.api.printers.common import labels
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 
 @dataclass(frozen=True)

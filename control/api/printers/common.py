@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from control.api.formats.times import human_duration
+from knarr.control.api.formats.times import human_duration
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s.intstr_pb2 import IntOrString
-    from protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, MicroTime, Time
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s.intstr_pb2 import IntOrString
+    from knarr.protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, MicroTime, Time
 
 NONE, UNKNOWN, UNSET = "<none>", "<unknown>", "<unset>"
 LIST_MAX = 3

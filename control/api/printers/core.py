@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from control.api.formats import quantity
-from control.api.formats.times import format_seconds
-from control.api.printers.common import NONE, UNKNOWN, access_modes, address, age, first_of, join_or_none
+from knarr.control.api.formats import quantity
+from knarr.control.api.formats.times import format_seconds
+from knarr.control.api.printers.common import NONE, UNKNOWN, access_modes, address, age, first_of, join_or_none
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 ROLE_LABEL = "node-role.kubernetes.io/"
 

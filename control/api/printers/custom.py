@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from control.api.codec import to_json
-from control.api.formats import jsonpath, times
-from control.api.kind import Kind
-from control.api.printers.model import Printer
-from control.api.serialization.scalars import JSON
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceColumnDefinition as Column
+from knarr.control.api.codec import to_json
+from knarr.control.api.formats import jsonpath, times
+from knarr.control.api.kind import Kind
+from knarr.control.api.printers.model import Printer
+from knarr.control.api.serialization.scalars import JSON
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceColumnDefinition as Column
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 AGE = Column(name="Age", type="date", jsonPath=".metadata.creationTimestamp")
 TYPES: dict[str, tuple[type, ...]] = {"integer": (int, float), "number": (int, float), "boolean": (bool,)}

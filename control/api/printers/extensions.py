@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from protos.k8s.apiregistration_v1_pb2 import APIService
+    from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 
 
 def api_service_cells(service: APIService, now_s: float) -> dict[str, str]:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from control.api.printers.common import NONE
+from knarr.control.api.printers.common import NONE
 
 if TYPE_CHECKING:
-    from protos.k8s.flowcontrol_v1_pb2 import FlowSchema, PriorityLevelConfiguration
+    from knarr.protos.k8s.flowcontrol_v1_pb2 import FlowSchema, PriorityLevelConfiguration
 
 
 def flow_schema_cells(schema: FlowSchema, now_s: float) -> dict[str, str]:

@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
-from control.api.printers.common import age, labels, selector
+from knarr.control.api.printers.common import age, labels, selector
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 Computed = Callable[[Any, float], Mapping[str, str]]
 """Takes an object and the time, and returns cells by the names of their columns."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from control.api.printers.common import NONE, UNSET, first_of
+from knarr.control.api.printers.common import NONE, UNSET, first_of
 
 if TYPE_CHECKING:
-    from protos.k8s.discovery_v1_pb2 import EndpointSlice
-    from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, IPAddress
+    from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+    from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass, IPAddress
 
 
 def endpoint_slice_cells(slice_: EndpointSlice, now_s: float) -> dict[str, str]:

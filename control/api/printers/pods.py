@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from control.api.printers.common import NONE, age
+from knarr.control.api.printers.common import NONE, age
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 NODE_UNREACHABLE = "NodeLost"
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from control.api.printers.common import NONE, UNKNOWN, UNSET, int_or_string
+from knarr.control.api.printers.common import NONE, UNKNOWN, UNSET, int_or_string
 
 if TYPE_CHECKING:
-    from protos.k8s.autoscaling_v2_pb2 import HorizontalPodAutoscaler, MetricSpec, MetricStatus
-    from protos.k8s.policy_v1_pb2 import PodDisruptionBudget
-    from protos.k8s.rbac_v1_pb2 import ClusterRoleBinding, RoleBinding
+    from knarr.protos.k8s.autoscaling_v2_pb2 import HorizontalPodAutoscaler, MetricSpec, MetricStatus
+    from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget
+    from knarr.protos.k8s.rbac_v1_pb2 import ClusterRoleBinding, RoleBinding
 
 TARGETS_MAX = 2
 

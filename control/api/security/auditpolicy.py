@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from typing import Any
 
-from control.api.codec import yaml_documents
+from knarr.control.api.codec import yaml_documents
 
 LEVELS = ("None", "Metadata", "Request", "RequestResponse")
 STAGES = ("RequestReceived", "ResponseStarted", "ResponseComplete", "Panic")

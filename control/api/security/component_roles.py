@@ -1,8 +1,8 @@
 """The RBAC rules that knarr's components have on both knarr's and Kubernetes' API server. Pure."""
 
-from control.api.gateway import names as gateway
-from control.api.security import nodecertificates
-from protos.k8s import rbac_v1_pb2 as rbac
+from knarr.control.api.gateway import names as gateway
+from knarr.control.api.security import nodecertificates
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 GROUP = "rbac.authorization.k8s.io"
 READ = "get list watch"
@@ -42,4 +42,4 @@ HOLLOW_NODES = (
 PROXY_SUBJECTS = (subject("User", "system:kube-proxy"), subject("Group", nodecertificates.GROUP))
 """The proxy of a joined host has the identity of its node."""
 PROXY_ON_DEMAND = "knarr:proxy-on-demand"
-"""The name of the roles that ``control.addons.proxy_access`` maintains."""
+"""The name of the roles that ``knarr.control.addons.proxy_access`` maintains."""

@@ -12,8 +12,8 @@ import secrets
 import string
 from dataclasses import dataclass
 
-from control.api.formats import times
-from protos.k8s.core_v1_pb2 import Secret
+from knarr.control.api.formats import times
+from knarr.protos.k8s.core_v1_pb2 import Secret
 
 NAMESPACE, PREFIX, TYPE = "kube-system", "bootstrap-token-", "bootstrap.kubernetes.io/token"
 TOKEN = re.compile(r"([a-z0-9]{6})\.([a-z0-9]{16})")

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 if TYPE_CHECKING:
     from datetime import datetime

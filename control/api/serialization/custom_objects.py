@@ -10,9 +10,9 @@ from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from control.api.serialization.scalars import JSON, canonical
-from protos.knarr.custom_pb2 import DESCRIPTOR as FILE
-from protos.knarr.custom_pb2 import CustomObject
+from knarr.control.api.serialization.scalars import JSON, canonical
+from knarr.protos.knarr.custom_pb2 import DESCRIPTOR as FILE
+from knarr.protos.knarr.custom_pb2 import CustomObject
 
 PACKAGE = "custom"
 

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.message import Message
 
-from control.api.kind import Kind
-from control.api.kinds import EVERYWHERE, UnknownKind, by_class, message_type, type_name
-from control.api.serialization.encode import FOLDED, SCHEMA, encode
-from control.api.serialization.fields import Field, Fields, fields_of
-from control.api.serialization.scalars import DECODE, JSON, canonical, describe
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import EVERYWHERE, UnknownKind, by_class, message_type, type_name
+from knarr.control.api.serialization.encode import FOLDED, SCHEMA, encode
+from knarr.control.api.serialization.fields import Field, Fields, fields_of
+from knarr.control.api.serialization.scalars import DECODE, JSON, canonical, describe
 
 if TYPE_CHECKING:
-    from protos.k8s.apiextensions_v1_pb2 import JSONSchemaProps
+    from knarr.protos.k8s.apiextensions_v1_pb2 import JSONSchemaProps
 
 INT_BITS = {"int32": 31, "int64": 63}
 ZERO = {"string": "", "bytes": "", "bool": False, "int32": 0, "int64": 0, "double": 0}
@@ -146,8 +146,8 @@ class _Decoder:
 
     def prune(self, obj: Message, kind: Kind | None) -> None:
         """Drop the fields of a custom object that its schema does not define, if this program knows the schema."""
-        from control.api.serialization.custom_objects import content_of, set_content
-        from control.api.serialization.pruning import prune
+        from knarr.control.api.serialization.custom_objects import content_of, set_content
+        from knarr.control.api.serialization.pruning import prune
 
         if kind is None or kind.custom is None:
             return

@@ -11,10 +11,10 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from control.api.kind import MessageLike
-from control.api.serialization.decode import ERRORS_MAX, DecodeError, from_json
-from control.api.serialization.encode import to_json
-from control.api.serialization.scalars import JSON, describe
+from knarr.control.api.kind import MessageLike
+from knarr.control.api.serialization.decode import ERRORS_MAX, DecodeError, from_json
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.api.serialization.scalars import JSON, describe
 
 _SEPARATORS = re.compile(r"(?:\s+|---(?=\s|$))*")
 """The separators that are allowed between JSON documents."""
@@ -33,7 +33,7 @@ def yaml_documents(text: str, duplicates: list[str] | None = None) -> list[JSON]
         except DecodeError:
             if duplicates is None:
                 raise
-    from control.api.serialization import yaml_io
+    from knarr.control.api.serialization import yaml_io
 
     return yaml_io.load(text, duplicates=duplicates)
 
@@ -79,7 +79,7 @@ def typed_in(text: str) -> Callable[[int, str], str | None]:
 
     Its arguments are the number of the document, from 0, and the path of the scalar.
     """
-    from control.api.serialization import yaml_io
+    from knarr.control.api.serialization import yaml_io
 
     nodes = cache(lambda: yaml_io.compose(text))  # parse only when an error needs it
     return lambda number, path: yaml_io.typed_at(nodes(), number, path)
@@ -229,6 +229,6 @@ def _unique(pairs: list[tuple[str, JSON]]) -> dict[str, JSON]:
 
 def to_yaml(message: MessageLike | dict[str, JSON]) -> str:
     """YAML text of an object (or of JSON data), in the order of its JSON members."""
-    from control.api.serialization import yaml_io
+    from knarr.control.api.serialization import yaml_io
 
     return yaml_io.dump(to_json(message) if isinstance(message, Message) else message)

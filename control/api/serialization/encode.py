@@ -5,10 +5,10 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from control.api.kind import MessageLike
-from control.api.kinds import type_name
-from control.api.serialization.fields import Field, fields_of
-from control.api.serialization.scalars import ENCODE, JSON
+from knarr.control.api.kind import MessageLike
+from knarr.control.api.kinds import type_name
+from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.control.api.serialization.scalars import ENCODE, JSON
 
 TYPED = "volumeClaimTemplates"
 """The only list whose items include their apiVersion and kind in Go."""

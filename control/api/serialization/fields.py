@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 from google.protobuf.descriptor import FieldDescriptor
 
-import protos
+from knarr import protos
 
 if TYPE_CHECKING:
-    from control.api.kind import MessageDescriptor
+    from knarr.control.api.kind import MessageDescriptor
 
 TABLE = Path(protos.__file__).with_name("fields.tsv")
 CUSTOM = "knarr.custom.v1.CustomObject"

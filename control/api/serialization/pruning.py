@@ -5,9 +5,9 @@ Source: apiextensions-apiserver, schema/pruning.
 
 from typing import Any
 
-from control.api.serialization.fields import fields_of
-from control.api.serialization.scalars import JSON
-from protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.control.api.serialization.fields import fields_of
+from knarr.control.api.serialization.scalars import JSON
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
 PRESERVE, EMBEDDED = "x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"
 INT_OR_STRING = "x-kubernetes-int-or-string"

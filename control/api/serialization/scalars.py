@@ -11,14 +11,14 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from control.api.formats import quantity, times
+from knarr.control.api.formats import quantity, times
 from knarr.formats.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
-    from protos.k8s.intstr_pb2 import IntOrString
-    from protos.k8s.meta_v1_pb2 import Duration, FieldsV1, MicroTime, Time, Verbs
-    from protos.k8s.resource_pb2 import Quantity
-    from protos.k8s.runtime_pb2 import RawExtension
+    from knarr.protos.k8s.intstr_pb2 import IntOrString
+    from knarr.protos.k8s.meta_v1_pb2 import Duration, FieldsV1, MicroTime, Time, Verbs
+    from knarr.protos.k8s.resource_pb2 import Quantity
+    from knarr.protos.k8s.runtime_pb2 import RawExtension
 
 JSON = Any
 MAX_INT32 = 2**31 - 1

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from control.api.serialization.decode import DecodeError
-from control.api.serialization.scalars import DEPTH_MAX, JSON, TOO_DEEP
+from knarr.control.api.serialization.decode import DecodeError
+from knarr.control.api.serialization.scalars import DEPTH_MAX, JSON, TOO_DEEP
 
 _Base: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ Source: Kubernetes' documentation for developers of CSI drivers, "Skip Attach"; 
 import hashlib
 import re
 
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
 MANAGED_NAME = re.compile(r"csi-[0-9a-f]{64}")
 """Matches the names of VolumeAttachments that the controller creates. Other attachments belong to their creator."""

@@ -5,10 +5,10 @@ Source: Kubernetes, Storage / Persistent Volumes; annotations of component-helpe
 
 from collections.abc import Callable, Iterable, Mapping
 
-from control.api.formats import quantity, selectors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_pb2 import Quantity
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api.formats import quantity, selectors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_pb2 import Quantity
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 NODE_DISK = "knarr.io/node-disk"
 """The provisioner of volumes that are directories on a node. Each kubelet creates those of its own node."""

@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.api.serialization.decode import class_of
-from control.api.serialization.fields import Field, fields_of
-from control.api.support.implemented import IMPLEMENTED, PASSIVE, parse_table
-from control.api.support.unsupported import GAPS, LIMITS, NO_EFFECT, Gap
+from knarr.control.api.serialization.decode import class_of
+from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.control.api.support.implemented import IMPLEMENTED, PASSIVE, parse_table
+from knarr.control.api.support.unsupported import GAPS, LIMITS, NO_EFFECT, Gap
 
 if TYPE_CHECKING:
-    from control.api.kind import MessageDescriptor, MessageLike
-    from control.api.meta import ApiObject
+    from knarr.control.api.kind import MessageDescriptor, MessageLike
+    from knarr.control.api.meta import ApiObject
 
 UNLISTED = Gap("", NO_EFFECT)
 """The gap of a field that is in no table."""

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable, Mapping
 
-from control.api.formats.selectors import from_message
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import networking_v1_pb2 as networking
+from knarr.control.api.formats.selectors import from_message
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import networking_v1_pb2 as networking
 
 DNS_NAMESPACE = {"kubernetes.io/metadata.name": "kube-system"}
 DNS_POD = {"k8s-app": "kube-dns"}

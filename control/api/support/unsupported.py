@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from control.api.networking.ingress import CONTROLLER
-from control.api.storage.claims import NO_PROVISIONER, NODE_DISK
+from knarr.control.api.networking.ingress import CONTROLLER
+from knarr.control.api.storage.claims import NO_PROVISIONER, NODE_DISK
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
-    from protos.k8s.certificates_v1_pb2 import CertificateSigningRequestSpec
-    from protos.k8s.storage_v1_pb2 import StorageClass
+    from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequestSpec
+    from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 
 @dataclass(frozen=True)

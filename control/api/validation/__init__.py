@@ -10,22 +10,22 @@ from collections.abc import Callable
 from functools import reduce
 from typing import TYPE_CHECKING, Any
 
-from control.api.checks.field_errors import NULL, ROOT, FieldErrors
-from control.api.custom.correlation import ABSENT, old_member
-from control.api.errors import Cause
-from control.api.kind import Custom, Kind, load
-from control.api.kinds import by_message
-from control.api.serialization.encode import to_json
-from control.api.serialization.scalars import JSON, MAX_INT32
-from control.api.validation.cluster import validate_finalize_update
-from control.api.validation.custom import check, check_part
-from control.api.validation.objectmeta import validate_meta, validate_meta_update
-from control.api.validation.podupdates import validate_ephemeral_update as validate_ephemeral_update_of
-from control.api.validation.resize import validate_resize
+from knarr.control.api.checks.field_errors import NULL, ROOT, FieldErrors
+from knarr.control.api.custom.correlation import ABSENT, old_member
+from knarr.control.api.errors import Cause
+from knarr.control.api.kind import Custom, Kind, load
+from knarr.control.api.kinds import by_message
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.api.serialization.scalars import JSON, MAX_INT32
+from knarr.control.api.validation.cluster import validate_finalize_update
+from knarr.control.api.validation.custom import check, check_part
+from knarr.control.api.validation.objectmeta import validate_meta, validate_meta_update
+from knarr.control.api.validation.podupdates import validate_ephemeral_update as validate_ephemeral_update_of
+from knarr.control.api.validation.resize import validate_resize
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 DUPLICATE = "FieldValueDuplicate"
 BLOCKING = tuple(f"FieldValue{name}" for name in ("NotSupported", "Required", "TooLong", "TooMany", "TypeInvalid"))
@@ -155,7 +155,7 @@ def _check_custom(
     if any(cause.reason in BLOCKING for cause in errors.causes):
         errors.invalid(ROOT, NULL, RULES_SKIPPED)
     else:
-        from control.api.custom.cel_rules import check_rules
+        from knarr.control.api.custom.cel_rules import check_rules
 
         check_rules(data, before, custom.schema, errors)
 

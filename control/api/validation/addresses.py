@@ -2,9 +2,9 @@
 
 import ipaddress
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
 
 def validate_address(address: IPAddress, errors: FieldErrors) -> None:

@@ -1,8 +1,8 @@
 """Validation of API services."""
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from protos.k8s.apiregistration_v1_pb2 import APIService
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 
 GROUP_PRIORITY_MAX, VERSION_PRIORITY_MAX = 20000, 1000
 

@@ -2,13 +2,13 @@
 
 from typing import Any
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.formats.quantity import QuantityError, parse
-from control.api.serialization.fields import enum_of
-from control.api.validation.references import validate_object_reference
-from control.api.validation.resources import validate_resource
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.formats.quantity import QuantityError, parse
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.references import validate_object_reference
+from knarr.control.api.validation.resources import validate_resource
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 
 METRICS = {
     "Object": "object",

@@ -2,10 +2,10 @@
 
 from cryptography import x509
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 
 APPROVED, DENIED, FAILED = "Approved", "Denied", "Failed"
 USAGES = enum_of(CertificateSigningRequestSpec, "usages")

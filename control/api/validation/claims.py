@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 
-from control.api import meta
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors, Verbatim
-from control.api.serialization.fields import enum_of
-from control.api.storage import claims
-from control.api.validation.objectmeta import validate_annotations, validate_labels, validate_selector
-from control.api.validation.resources import validate_positive
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors, Verbatim
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.storage import claims
+from knarr.control.api.validation.objectmeta import validate_annotations, validate_labels, validate_selector
+from knarr.control.api.validation.resources import validate_positive
+from knarr.protos.k8s import core_v1_pb2 as core
 
 ACCESS_MODES = enum_of(core.PersistentVolumeClaimSpec, "accessModes")
 IMMUTABLE_SPEC = (

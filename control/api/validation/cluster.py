@@ -2,15 +2,15 @@
 
 import re
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.checks.go_format import go_json
-from control.api.validation.objectmeta import validate_finalizer_domain
-from control.api.validation.placement import EFFECTS
-from control.api.validation.resources import validate_amount
-from control.api.versions.events import validate_reporter
-from protos.k8s import coordination_v1_pb2 as coordination
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.validation.objectmeta import validate_finalizer_domain
+from knarr.control.api.validation.placement import EFFECTS
+from knarr.control.api.validation.resources import validate_amount
+from knarr.control.api.versions.events import validate_reporter
+from knarr.protos.k8s import coordination_v1_pb2 as coordination
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def validate_node(node: core.Node, errors: FieldErrors) -> None:

@@ -6,14 +6,14 @@ import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from protos.k8s.meta_v1_pb2 import Condition
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s.meta_v1_pb2 import Condition
 
 if TYPE_CHECKING:
-    from protos.k8s.apiregistration_v1_pb2 import APIService
-    from protos.k8s.flowcontrol_v1_pb2 import (
+    from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
+    from knarr.protos.k8s.flowcontrol_v1_pb2 import (
         FlowSchema,
         FlowSchemaCondition,
         PriorityLevelConfiguration,

@@ -3,9 +3,9 @@
 import json
 from collections.abc import Mapping
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.protos.k8s import core_v1_pb2 as core
 
 SIZE_MAX = 1 << 20
 

@@ -3,17 +3,17 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from control.api.validation.mounts import validate_devices, validate_mounts
-from control.api.validation.probes import validate_handler, validate_probe
-from control.api.validation.references import validate_value_from
-from control.api.validation.resize import validate_resize_policy
-from control.api.validation.resources import validate_requirements
-from control.api.validation.security import validate_container_security
-from control.api.validation.volumes import PULL_POLICIES
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.mounts import validate_devices, validate_mounts
+from knarr.control.api.validation.probes import validate_handler, validate_probe
+from knarr.control.api.validation.references import validate_value_from
+from knarr.control.api.validation.resize import validate_resize_policy
+from knarr.control.api.validation.resources import validate_requirements
+from knarr.control.api.validation.security import validate_container_security
+from knarr.control.api.validation.volumes import PULL_POLICIES
+from knarr.protos.k8s import core_v1_pb2 as core
 
 TERMINATION_POLICIES = enum_of(core.Container, "terminationMessagePolicy")
 RESTARTS = enum_of(core.Container, "restartPolicy")

@@ -2,15 +2,15 @@
 
 from collections.abc import Mapping
 
-from control.api import meta
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.formats import quantity
-from control.api.serialization.fields import enum_of
-from control.api.validation import volume_sources
-from control.api.validation.objectmeta import validate_selector
-from control.api.validation.storage import validate_inline_volume
-from protos.k8s import storage_v1_pb2 as storage
+from knarr.control.api import meta
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.formats import quantity
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation import volume_sources
+from knarr.control.api.validation.objectmeta import validate_selector
+from knarr.control.api.validation.storage import validate_inline_volume
+from knarr.protos.k8s import storage_v1_pb2 as storage
 
 LIFECYCLES = enum_of(storage.CSIDriverSpec, "volumeLifecycleModes")
 TOKEN_S_MIN, TOKEN_S_MAX = 600, 1 << 32

@@ -4,15 +4,15 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.custom.definitions import has_rules
-from control.api.meta import condition_is, equal
-from control.api.serialization.encode import encode
-from control.api.serialization.fields import enum_of
-from control.api.validation.schemas import check_schema, unknown_formats
-from control.api.validation.webhooks import validate_client, validate_review_versions
-from protos.k8s import apiextensions_v1_pb2 as pb
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.custom.definitions import has_rules
+from knarr.control.api.meta import condition_is, equal
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.schemas import check_schema, unknown_formats
+from knarr.control.api.validation.webhooks import validate_client, validate_review_versions
+from knarr.protos.k8s import apiextensions_v1_pb2 as pb
 
 COLUMN_TYPES = enum_of(pb.CustomResourceColumnDefinition, "type")
 COLUMN_FORMATS = enum_of(pb.CustomResourceColumnDefinition, "format")
@@ -148,7 +148,7 @@ def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, err
     schema, path, known = encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", len(errors.causes)
     check_schema(schema, path, errors, version.subresources.HasField("status"))
     if len(errors.causes) == known and has_rules(schema):
-        from control.api.custom.cel_rules import validate_rules
+        from knarr.control.api.custom.cel_rules import validate_rules
 
         validate_rules(schema, path, errors)
 

@@ -8,15 +8,15 @@ from collections.abc import Sequence
 from itertools import permutations
 from typing import Any
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.serialization.fields import enum_of
-from control.api.validation.conditions import validate_conditions
-from control.api.validation.objectmeta import validate_annotations, validate_labels
-from control.api.validation.placement import validate_node_selector
-from control.api.validation.resources import is_extended
-from control.api.validation.volume_sources import validate_driver
-from protos.k8s import resource_v1_pb2 as resource
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.conditions import validate_conditions
+from knarr.control.api.validation.objectmeta import validate_annotations, validate_labels
+from knarr.control.api.validation.placement import validate_node_selector
+from knarr.control.api.validation.resources import is_extended
+from knarr.control.api.validation.volume_sources import validate_driver
+from knarr.protos.k8s import resource_v1_pb2 as resource
 
 LIST_MAX, ALTERNATIVES_MAX, DEVICES_MAX, RESERVED_MAX = 32, 8, 128, 256
 ATTRIBUTES_MAX = 32
@@ -205,7 +205,7 @@ def _validate_request(
 def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str, errors: FieldErrors) -> None:
     errors.max_items(path, selectors, LIST_MAX)
     for index, selector in enumerate(selectors):
-        from control.api.cel.declarations import validate_selector
+        from knarr.control.api.cel.declarations import validate_selector
 
         if not selector.HasField("cel"):
             errors.required(f"{path}[{index}].cel")

@@ -1,11 +1,11 @@
 """Validation of objects inside custom objects (``x-kubernetes-embedded-resource``)."""
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.decode import DecodeError, from_json
-from control.api.serialization.scalars import JSON
-from control.api.validation.objectmeta import validate_common_meta
-from protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.decode import DecodeError, from_json
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.api.validation.objectmeta import validate_common_meta
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
 
 def validate_embedded(obj: dict[str, JSON], path: str, errors: FieldErrors) -> None:

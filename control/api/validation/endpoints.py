@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import discovery_v1_pb2 as discovery
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import discovery_v1_pb2 as discovery
 
 ADDRESS_TYPES = enum_of(discovery.EndpointSlice, "addressType")
 ENDPOINTS_MAX, ADDRESSES_MAX, PORTS_MAX, HINTS_MAX = 1000, 100, 20000, 8

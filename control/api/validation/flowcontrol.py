@@ -4,10 +4,10 @@ import math
 import re
 from collections.abc import Sequence
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 EXEMPT = "exempt"
 PRECEDENCE_MAX = 10000

@@ -3,16 +3,16 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors, go_quote
-from control.api.checks.go_format import go_json
-from control.api.formats import cron, indexes, selectors
-from control.api.meta import condition_is, copy_of, equal
-from control.api.serialization.fields import enum_of
-from control.api.validation.objectmeta import validate_domain_path, validate_selector
-from control.api.validation.pod import validate_template
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors, go_quote
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.formats import cron, indexes, selectors
+from knarr.control.api.meta import condition_is, copy_of, equal
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.objectmeta import validate_domain_path, validate_selector
+from knarr.control.api.validation.pod import validate_template
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
 
 COUNTS = (
     "parallelism",

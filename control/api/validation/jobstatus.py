@@ -3,11 +3,11 @@
 Most rules apply only to what an update changes: after a spec update, the status may violate them temporarily.
 """
 
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.checks.go_format import go_json
-from control.api.formats import indexes
-from control.api.meta import condition_is, equal
-from protos.k8s import batch_v1_pb2 as batch
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.formats import indexes
+from knarr.control.api.meta import condition_is, equal
+from knarr.protos.k8s import batch_v1_pb2 as batch
 
 COUNTS = ("active", "succeeded", "failed", "ready", "terminating")
 TERMINAL = ("Failed", "Complete", "FailureTarget")

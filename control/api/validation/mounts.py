@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 PROPAGATIONS = enum_of(core.VolumeMount, "mountPropagation")
 READ_ONLY = enum_of(core.VolumeMount, "recursiveReadOnly")

@@ -6,15 +6,15 @@ import ipaddress
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.serialization.fields import enum_of
-from control.api.validation.objectmeta import validate_domain_path, validate_selector
-from control.api.validation.references import validate_object_reference
-from protos.k8s import networking_v1_pb2 as networking
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.objectmeta import validate_domain_path, validate_selector
+from knarr.control.api.validation.references import validate_object_reference
+from knarr.protos.k8s import networking_v1_pb2 as networking
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 PATH_TYPES = enum_of(networking.HTTPIngressPath, "pathType")
 NOT_IN_PATHS = ("//", "/./", "/../", "%2f", "%2F")

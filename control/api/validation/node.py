@@ -1,13 +1,13 @@
 """Validation of runtime classes."""
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.meta import equal
-from control.api.validation.objectmeta import validate_labels
-from control.api.validation.placement import validate_tolerations
-from control.api.validation.resources import validate_requirements
-from protos.k8s.core_v1_pb2 import ResourceRequirements
-from protos.k8s.node_v1_pb2 import RuntimeClass
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.meta import equal
+from knarr.control.api.validation.objectmeta import validate_labels
+from knarr.control.api.validation.placement import validate_tolerations
+from knarr.control.api.validation.resources import validate_requirements
+from knarr.protos.k8s.core_v1_pb2 import ResourceRequirements
+from knarr.protos.k8s.node_v1_pb2 import RuntimeClass
 
 
 def validate_runtime_class(class_: RuntimeClass, errors: FieldErrors) -> None:

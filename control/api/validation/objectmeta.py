@@ -2,13 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 
-from control.api.checks import names
-from control.api.checks.field_errors import IMMUTABLE, FieldErrors
-from control.api.fieldmanager.managedfields import MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX
-from control.api.kind import Kind, load
-from control.api.serialization.fields import enum_of
-from protos.k8s.core_v1_pb2 import NodeSelectorRequirement
-from protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, ObjectMeta
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import IMMUTABLE, FieldErrors
+from knarr.control.api.fieldmanager.managedfields import MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s.core_v1_pb2 import NodeSelectorRequirement
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, ObjectMeta
 
 ANNOTATIONS_BYTES_MAX = 256 << 10
 SELECTOR_OPERATORS = enum_of(LabelSelectorRequirement, "operator")

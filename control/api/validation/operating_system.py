@@ -4,10 +4,10 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.validation.containers import all_containers
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.validation.containers import all_containers
+from knarr.protos.k8s import core_v1_pb2 as core
 
 WINDOWS_SECURITY = ("windowsOptions", "runAsNonRoot")
 """The only fields of a security context that apply to Windows."""

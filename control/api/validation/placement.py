@@ -2,12 +2,12 @@
 
 from collections.abc import Iterable, Sequence
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from control.api.validation.objectmeta import validate_requirement, validate_selector
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.objectmeta import validate_requirement, validate_selector
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 NODE_OPERATORS = enum_of(core.NodeSelectorRequirement, "operator")
 EFFECTS = enum_of(core.Taint, "effect")

@@ -7,28 +7,28 @@ import re
 from collections.abc import Mapping
 from operator import attrgetter
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.checks.go_format import go_json
-from control.api.formats.quantity import QuantityError
-from control.api.pods import apparmor
-from control.api.pods.resources import HUGE_PAGES, amounts, container_total, text_of
-from control.api.serialization.fields import enum_of
-from control.api.validation.containers import (
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.formats.quantity import QuantityError
+from knarr.control.api.pods import apparmor
+from knarr.control.api.pods.resources import HUGE_PAGES, amounts, container_total, text_of
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.containers import (
     Pod,
     all_containers,
     validate_containers,
     validate_images,
     validate_network,
 )
-from control.api.validation.objectmeta import validate_annotations, validate_labels
-from control.api.validation.operating_system import validate_for_system, validate_windows_options
-from control.api.validation.placement import validate_affinity, validate_spread, validate_tolerations
-from control.api.validation.references import validate_env_volumes
-from control.api.validation.resources import validate_requirements
-from control.api.validation.security import validate_pod_security
-from control.api.validation.volumes import validate_volumes
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.validation.objectmeta import validate_annotations, validate_labels
+from knarr.control.api.validation.operating_system import validate_for_system, validate_windows_options
+from knarr.control.api.validation.placement import validate_affinity, validate_spread, validate_tolerations
+from knarr.control.api.validation.references import validate_env_volumes
+from knarr.control.api.validation.resources import validate_requirements
+from knarr.control.api.validation.security import validate_pod_security
+from knarr.control.api.validation.volumes import validate_volumes
+from knarr.protos.k8s import core_v1_pb2 as core
 
 RESTART_POLICIES = enum_of(core.PodSpec, "restartPolicy")
 DNS_POLICIES = enum_of(core.PodSpec, "dnsPolicy")

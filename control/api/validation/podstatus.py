@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors, Verbatim
-from control.api.checks.go_format import go_json
-from control.api.pods.restarts import can_restart_all, should_restart
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors, Verbatim
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.pods.restarts import can_restart_all, should_restart
+from knarr.protos.k8s import core_v1_pb2 as core
 
 SYSTEM_CONDITIONS = ("PodScheduled", "Ready", "Initialized")
 MESSAGE_MAX = 1024

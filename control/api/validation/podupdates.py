@@ -2,14 +2,14 @@
 
 from collections.abc import Mapping, Sequence
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.meta import copy_of, equal
-from control.api.pods import apparmor
-from control.api.serialization.encode import encode
-from control.api.validation.placement import REQUIRED
-from control.api.validation.pod import DEADLINE_S_MAX, MIRROR
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.meta import copy_of, equal
+from knarr.control.api.pods import apparmor
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.validation.placement import REQUIRED
+from knarr.control.api.validation.pod import DEADLINE_S_MAX, MIRROR
+from knarr.protos.k8s import core_v1_pb2 as core
 
 MUTABLE = (
     "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,"

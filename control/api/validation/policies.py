@@ -1,14 +1,14 @@
 """Validation of admission policies and their bindings."""
 
-from control.api.cel.checker import Scope
-from control.api.cel.declarations import MUTATION, policy_scope, validate_expression, with_variables
-from control.api.cel.values import RESERVED
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from control.api.validation.objectmeta import validate_selector
-from control.api.validation.webhooks import OPERATIONS, validate_conditions, validate_rules
-from protos.k8s import admissionregistration_v1_pb2 as admission
+from knarr.control.api.cel.checker import Scope
+from knarr.control.api.cel.declarations import MUTATION, policy_scope, validate_expression, with_variables
+from knarr.control.api.cel.values import RESERVED
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.objectmeta import validate_selector
+from knarr.control.api.validation.webhooks import OPERATIONS, validate_conditions, validate_rules
+from knarr.protos.k8s import admissionregistration_v1_pb2 as admission
 
 ACTIONS = enum_of(admission.ValidatingAdmissionPolicyBindingSpec, "validationActions")
 MUTATING_OPERATIONS = {*OPERATIONS} - {"DELETE"}

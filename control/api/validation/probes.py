@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.intstr_pb2 import IntOrString
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.intstr_pb2 import IntOrString
 
 HANDLERS = ("exec", "httpGet", "tcpSocket", "grpc", "sleep")
 

@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Mapping, Sequence
 from fractions import Fraction
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.checks.go_format import go_json
-from control.api.validation.resources import (
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.validation.resources import (
     POD_RESOURCES,
     can_be_overcommitted,
     is_for_quotas,
@@ -14,8 +14,8 @@ from control.api.validation.resources import (
     validate_resource,
     value_of,
 )
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_pb2 import Quantity
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_pb2 import Quantity
 
 COUNTED = POD_RESOURCES | {"pods"}
 SCOPES: dict[str, frozenset[str]] = {

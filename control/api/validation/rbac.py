@@ -1,11 +1,11 @@
 """Validation of roles and role bindings. Source: the RBAC API reference."""
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.checks.go_format import go_json
-from control.api.serialization.fields import enum_of
-from control.api.validation.objectmeta import validate_selector
-from protos.k8s import rbac_v1_pb2 as rbac
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.objectmeta import validate_selector
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 GROUP = "rbac.authorization.k8s.io"
 SUBJECTS = enum_of(rbac.Subject, "kind")

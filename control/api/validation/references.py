@@ -6,14 +6,14 @@ import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.formats import quantity
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.formats import quantity
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.k8s.autoscaling_v2_pb2 import CrossVersionObjectReference
-    from protos.k8s.networking_v1_pb2 import IngressClassParametersReference
+    from knarr.protos.k8s.autoscaling_v2_pb2 import CrossVersionObjectReference
+    from knarr.protos.k8s.networking_v1_pb2 import IngressClassParametersReference
 
 IN_VOLUMES = ("metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid")
 IN_ENV = (

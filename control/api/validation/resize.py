@@ -5,11 +5,11 @@ Source: kubernetes.io, Resize CPU and Memory Resources assigned to Containers.
 
 from collections.abc import Iterator, Sequence
 
-from control.api.checks.field_errors import FieldErrors
-from control.api.meta import copy_of, equal
-from control.api.pods.qos import RESOURCES, qos_class
-from control.api.serialization.fields import enum_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.meta import copy_of, equal
+from knarr.control.api.pods.qos import RESOURCES, qos_class
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 RESTARTS = enum_of(core.ContainerResizePolicy, "restartPolicy")
 

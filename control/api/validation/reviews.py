@@ -1,7 +1,7 @@
 """Validation of access reviews."""
 
-from control.api.checks.field_errors import NULL, FieldErrors
-from protos.k8s import authorization_v1_pb2 as pb
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.protos.k8s import authorization_v1_pb2 as pb
 
 
 def validate_access_review(

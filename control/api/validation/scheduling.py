@@ -1,9 +1,9 @@
 """Validation of priority classes."""
 
-from control.api.checks.field_errors import FieldErrors
-from control.api.pods import priorities
-from control.api.validation.pod import PREEMPTION_POLICIES
-from protos.k8s.scheduling_v1_pb2 import PriorityClass
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.pods import priorities
+from knarr.control.api.validation.pod import PREEMPTION_POLICIES
+from knarr.protos.k8s.scheduling_v1_pb2 import PriorityClass
 
 
 def validate_priority_class(priority_class: PriorityClass, errors: FieldErrors) -> None:

@@ -8,14 +8,14 @@ import copy
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
-from control.api.custom.definitions import child_schemas
-from control.api.formats.patterns import PatternError, regex
-from control.api.serialization.fields import enum_of
-from control.api.serialization.pruning import EMBEDDED, INT_OR_STRING, META, PRESERVE, prune
-from control.api.validation.custom import check_part, known_format
-from protos.k8s.apiextensions_v1_pb2 import JSONSchemaProps, ValidationRule
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.custom.correlation import LIST_KEYS, LIST_TYPE
+from knarr.control.api.custom.definitions import child_schemas
+from knarr.control.api.formats.patterns import PatternError, regex
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.serialization.pruning import EMBEDDED, INT_OR_STRING, META, PRESERVE, prune
+from knarr.control.api.validation.custom import check_part, known_format
+from knarr.protos.k8s.apiextensions_v1_pb2 import JSONSchemaProps, ValidationRule
 
 Schema = dict[str, Any]
 MAP_TYPE = "x-kubernetes-map-type"

@@ -5,11 +5,11 @@ Source: the Pod API reference, "Security context".
 
 import re
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.checks.go_format import go_json
-from control.api.serialization.fields import enum_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.serialization.fields import enum_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 ID_MAX = 2**31 - 1
 """The largest user or group ID that the kernel and all tools support."""

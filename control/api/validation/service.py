@@ -3,12 +3,12 @@
 import ipaddress
 from collections.abc import Sequence
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors, Verbatim
-from control.api.serialization.fields import enum_of
-from control.api.validation.objectmeta import validate_labels
-from control.api.validation.probes import validate_target
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors, Verbatim
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.objectmeta import validate_labels
+from knarr.control.api.validation.probes import validate_target
+from knarr.protos.k8s import core_v1_pb2 as core
 
 TYPES = enum_of(core.ServiceSpec, "type")
 NODE_PORTS = ("NodePort", "LoadBalancer")

@@ -5,22 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from control.api.validation.conditions import validate_conditions
-from control.api.validation.resources import is_native, validate_amount, validate_resource, value_of
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
-from protos.k8s.networking_v1_pb2 import Ingress, IngressLoadBalancerIngress
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.conditions import validate_conditions
+from knarr.control.api.validation.resources import is_native, validate_amount, validate_resource, value_of
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressLoadBalancerIngress
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy
-    from protos.k8s.resource_pb2 import Quantity
+    from knarr.protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy
+    from knarr.protos.k8s.resource_pb2 import Quantity
 
 REPLICAS = "cannot be greater than status.replicas"
 EXPANSIONS = enum_of(core.PersistentVolumeClaimStatus, "allocatedResourceStatuses")

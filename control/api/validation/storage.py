@@ -2,16 +2,16 @@
 
 import posixpath
 
-from control.api import meta
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.serialization.fields import enum_of
-from control.api.validation.claims import validate_class, validate_modes
-from control.api.validation.placement import validate_node_selector
-from control.api.validation.resources import validate_positive
-from control.api.validation.volume_sources import check_csi_volume, validate_sources
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api import meta
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.claims import validate_class, validate_modes
+from knarr.control.api.validation.placement import validate_node_selector
+from knarr.control.api.validation.resources import validate_positive
+from knarr.control.api.validation.volume_sources import check_csi_volume, validate_sources
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 ORDER = [
     "hostPath",

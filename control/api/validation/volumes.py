@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.serialization.fields import enum_of
-from control.api.validation.claims import validate_claim_template
-from control.api.validation.objectmeta import validate_selector
-from control.api.validation.references import IN_VOLUMES, validate_field_ref, validate_resource_ref
-from control.api.validation.volume_sources import Check, validate_driver, validate_sources
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.claims import validate_claim_template
+from knarr.control.api.validation.objectmeta import validate_selector
+from knarr.control.api.validation.references import IN_VOLUMES, validate_field_ref, validate_resource_ref
+from knarr.control.api.validation.volume_sources import Check, validate_driver, validate_sources
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.checks import names
-from control.api.checks.field_errors import FieldErrors
-from control.api.checks.string_formats import parse_url
-from control.api.serialization.fields import enum_of
-from control.api.validation.objectmeta import validate_selector
-from protos.k8s.admissionregistration_v1_pb2 import (
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.checks.string_formats import parse_url
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.objectmeta import validate_selector
+from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     MatchCondition,
     MutatingWebhook,
     MutatingWebhookConfiguration,
@@ -17,7 +17,7 @@ from protos.k8s.admissionregistration_v1_pb2 import (
 )
 
 if TYPE_CHECKING:
-    from control.api.cel.checker import Scope
+    from knarr.control.api.cel.checker import Scope
 
 OPERATIONS = enum_of(RuleWithOperations, "operations")
 REVIEWS = ("v1", "v1beta1")
@@ -187,7 +187,7 @@ def validate_conditions(
     if len(conditions) > CONDITIONS_MAX:
         errors.too_many(path, len(conditions), CONDITIONS_MAX)
     for index, condition in enumerate(conditions):
-        from control.api.cel.declarations import ADMISSION, validate_expression
+        from knarr.control.api.cel.declarations import ADMISSION, validate_expression
 
         at, expression = f"{path}[{index}]", condition.expression.strip()
         if not expression:

@@ -2,20 +2,20 @@
 
 from collections.abc import Mapping
 
-from control.api.checks import names
-from control.api.checks.field_errors import NULL, FieldErrors
-from control.api.checks.go_format import go_json
-from control.api.formats import selectors
-from control.api.meta import copy_of, equal
-from control.api.serialization.fields import enum_of
-from control.api.validation.claims import validate_claim_spec
-from control.api.validation.objectmeta import validate_selector
-from control.api.validation.pod import validate_template
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
-from protos.k8s.intstr_pb2 import IntOrString
-from protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.formats import selectors
+from knarr.control.api.meta import copy_of, equal
+from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.claims import validate_claim_spec
+from knarr.control.api.validation.objectmeta import validate_selector
+from knarr.control.api.validation.pod import validate_template
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
+from knarr.protos.k8s.intstr_pb2 import IntOrString
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 TEMPLATE = "spec.template"
 RETENTIONS = enum_of(apps.StatefulSetPersistentVolumeClaimRetentionPolicy, "whenDeleted")

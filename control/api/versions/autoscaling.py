@@ -10,14 +10,14 @@ import json
 from collections.abc import MutableMapping
 from typing import TYPE_CHECKING, Any
 
-from control.api.serialization.decode import DecodeError, from_json
-from control.api.serialization.encode import encode
-from control.api.serialization.scalars import JSON
-from protos.k8s import autoscaling_v1_pb2 as v1
-from protos.k8s import autoscaling_v2_pb2 as v2
+from knarr.control.api.serialization.decode import DecodeError, from_json
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.scalars import JSON
+from knarr.protos.k8s import autoscaling_v1_pb2 as v1
+from knarr.protos.k8s import autoscaling_v2_pb2 as v2
 
 if TYPE_CHECKING:
-    from control.api.kind import MessageT
+    from knarr.control.api.kind import MessageT
 
 PREFIX = "autoscaling.alpha.kubernetes.io/"
 METRICS, CURRENT, CONDITIONS, BEHAVIOR = (

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from control.api.checks import names as syntax
-from control.api.checks.field_errors import FieldErrors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import events_v1_pb2 as events
+from knarr.control.api.checks import names as syntax
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import events_v1_pb2 as events
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from control.api.kind import MessageT
+    from knarr.control.api.kind import MessageT
 
 NAMES = {
     "regarding": "involvedObject",

@@ -1,17 +1,17 @@
 """Evaluates access and identity reviews, such as those that ``auth can-i`` and ``auth whoami`` create."""
 
-from control.api import errors
-from control.api.checks.field_errors import FieldErrors
-from control.api.meta import ObjectT
-from control.api.validation.reviews import validate_access_review
-from control.apiserver.auth import rbac
-from control.apiserver.auth.authorization import is_allowed, is_path_allowed
-from control.apiserver.identity import User
-from control.apiserver.requests.request import Attributes
-from control.apiserver.store.feed import Feed
-from protos.k8s import authorization_v1_pb2 as pb
-from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
-from protos.k8s.authorization_v1_pb2 import SelfSubjectAccessReviewSpec, SubjectAccessReviewSpec
+from knarr.control.api import errors
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.meta import ObjectT
+from knarr.control.api.validation.reviews import validate_access_review
+from knarr.control.apiserver.auth import rbac
+from knarr.control.apiserver.auth.authorization import is_allowed, is_path_allowed
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.apiserver.store.feed import Feed
+from knarr.protos.k8s import authorization_v1_pb2 as pb
+from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
+from knarr.protos.k8s.authorization_v1_pb2 import SelfSubjectAccessReviewSpec, SubjectAccessReviewSpec
 
 
 def evaluate_review(review: ObjectT, user: User, feed: Feed) -> ObjectT:

@@ -8,27 +8,27 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from control.api import meta
-from control.api.admission import limits, quotas
-from control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.api.meta import ApiObject
-from control.api.networking import ingress
-from control.api.pods import devices, priorities
-from control.api.pods.resources import amounts
-from control.api.storage import claims
-from control.apiserver.admission import opt_in, plugins, resize
-from control.apiserver.admission.certificates import admit_certificate_request, authorize_signer, restrict_subject
-from control.apiserver.admission.noderestriction import restrict_node
-from control.apiserver.auth import rbac
-from control.apiserver.auth.default_roles import ROLES
-from control.apiserver.identity import MASTERS
-from control.apiserver.requests.request import Request
-from control.apiserver.store.cache import Cache
-from control.apiserver.store.feed import DEFINITIONS, Feed
-from control.apiserver.store.storage import prefix_of
-from protos.k8s.core_v1_pb2 import Namespace, Pod, ResourceQuota
+from knarr.control.api import meta
+from knarr.control.api.admission import limits, quotas
+from knarr.control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.networking import ingress
+from knarr.control.api.pods import devices, priorities
+from knarr.control.api.pods.resources import amounts
+from knarr.control.api.storage import claims
+from knarr.control.apiserver.admission import opt_in, plugins, resize
+from knarr.control.apiserver.admission.certificates import admit_certificate_request, authorize_signer, restrict_subject
+from knarr.control.apiserver.admission.noderestriction import restrict_node
+from knarr.control.apiserver.auth import rbac
+from knarr.control.apiserver.auth.default_roles import ROLES
+from knarr.control.apiserver.identity import MASTERS
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.cache import Cache
+from knarr.control.apiserver.store.feed import DEFINITIONS, Feed
+from knarr.control.apiserver.store.storage import prefix_of
+from knarr.protos.k8s.core_v1_pb2 import Namespace, Pod, ResourceQuota
 
 NAMESPACES, CLASSES, PRIORITIES = by_name("namespaces"), by_name("storageclasses"), by_name("priorityclasses")
 RANGES, QUOTAS = by_name("limitranges"), by_name("resourcequotas")

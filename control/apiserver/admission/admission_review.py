@@ -7,23 +7,23 @@ import uuid
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from control.api.admission.matching import Resource, matches_selectors
-from control.api.codec import from_json, to_json
-from control.api.custom.normalization import normalize
-from control.api.defaults import set_defaults
-from control.api.kind import Kind, load
-from control.api.kinds import by_kind, stored_kind, type_name
-from control.api.meta import ApiObject
-from control.api.serialization.scalars import JSON
-from control.apiserver.admission.admission import NAMESPACES
-from control.apiserver.requests.request import Request, write_options
-from control.apiserver.store.conversion import convert, has_webhook
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of
-from control.apiserver.store.webhook_client import WebhookClient
 from knarr.concurrency.offload import compute
-from protos.k8s.admissionregistration_v1_pb2 import MatchResources, MutatingWebhook, ValidatingWebhook
-from protos.k8s.core_v1_pb2 import Namespace
+from knarr.control.api.admission.matching import Resource, matches_selectors
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.custom.normalization import normalize
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.kinds import by_kind, stored_kind, type_name
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.admission.admission import NAMESPACES
+from knarr.control.apiserver.requests.request import Request, write_options
+from knarr.control.apiserver.store.conversion import convert, has_webhook
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of
+from knarr.control.apiserver.store.webhook_client import WebhookClient
+from knarr.protos.k8s.admissionregistration_v1_pb2 import MatchResources, MutatingWebhook, ValidatingWebhook
+from knarr.protos.k8s.core_v1_pb2 import Namespace
 
 BODY_SUBRESOURCES = ("scale", "binding", "eviction", "token")
 """The subresources to which clients send an object of another type than the resource's."""

@@ -6,14 +6,14 @@ Source: Kubernetes' reference "Certificates and Certificate Signing Requests".
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from control.api.errors import forbidden
-from control.api.formats import times
-from control.api.validation.certificates import APPROVED, DENIED
-from control.apiserver.auth.authorization import is_allowed
-from control.apiserver.identity import MASTERS, User
-from control.apiserver.requests.request import Attributes, Request
-from control.apiserver.store.feed import Feed
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.control.api.errors import forbidden
+from knarr.control.api.formats import times
+from knarr.control.api.validation.certificates import APPROVED, DENIED
+from knarr.control.apiserver.auth.authorization import is_allowed
+from knarr.control.apiserver.identity import MASTERS, User
+from knarr.control.apiserver.requests.request import Attributes, Request
+from knarr.control.apiserver.store.feed import Feed
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 CLIENT = "kubernetes.io/kube-apiserver-client"
 """The signer of certificates with which users authenticate."""

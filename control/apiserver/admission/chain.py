@@ -19,19 +19,19 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from control.api import meta
-from control.api.admission.normalization import normalize
-from control.api.fieldmanager import managedfields
-from control.api.meta import ApiObject
-from control.api.support.check import Finding
-from control.apiserver.admission import admission, plugins, policies, warnings
-from control.apiserver.admission.podsecurity import check_security
-from control.apiserver.admission.webhooks import MUTATING, VALIDATING, Webhooks
-from control.apiserver.requests.request import Request
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.preconditions import NOTHING, Basis
 from knarr.concurrency.offload import compute, edit
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.control.api import meta
+from knarr.control.api.admission.normalization import normalize
+from knarr.control.api.fieldmanager import managedfields
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.support.check import Finding
+from knarr.control.apiserver.admission import admission, plugins, policies, warnings
+from knarr.control.apiserver.admission.podsecurity import check_security
+from knarr.control.apiserver.admission.webhooks import MUTATING, VALIDATING, Webhooks
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.preconditions import NOTHING, Basis
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 DYNAMIC_ADMISSION_KINDS = (MUTATING, VALIDATING, *policies.MUTATING, *policies.VALIDATING)
 Step = Callable[[Any], None]

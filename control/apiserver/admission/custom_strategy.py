@@ -3,10 +3,10 @@
 Source: apiextensions-apiserver, registry/customresource.
 """
 
-from control.api.custom.normalization import normalize
-from control.api.kind import Kind
-from control.api.serialization.custom_objects import content_of, set_content
-from protos.knarr.custom_pb2 import CustomObject
+from knarr.control.api.custom.normalization import normalize
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.custom_objects import content_of, set_content
+from knarr.protos.knarr.custom_pb2 import CustomObject
 
 STATUS = "status"
 

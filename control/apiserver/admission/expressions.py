@@ -3,19 +3,19 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from control.api.cel.budget import Budget, CostLimitExceeded, ExpressionError
-from control.api.cel.library.authorizer import AuthorizationCheck, Decision, PathCheck, ResourceCheck
-from control.api.cel.program import evaluate, message_of
-from control.api.cel.values import LazyMap, as_json
-from control.api.serialization.scalars import JSON
-from control.apiserver.auth.authorization import is_allowed, is_path_allowed
-from control.apiserver.identity import AUTHENTICATED, User, account_groups
-from control.apiserver.requests.request import Attributes, Request
-from control.apiserver.store.feed import Feed
 from knarr.concurrency.offload import TooLong, compute
+from knarr.control.api.cel.budget import Budget, CostLimitExceeded, ExpressionError
+from knarr.control.api.cel.library.authorizer import AuthorizationCheck, Decision, PathCheck, ResourceCheck
+from knarr.control.api.cel.program import evaluate, message_of
+from knarr.control.api.cel.values import LazyMap, as_json
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.auth.authorization import is_allowed, is_path_allowed
+from knarr.control.apiserver.identity import AUTHENTICATED, User, account_groups
+from knarr.control.apiserver.requests.request import Attributes, Request
+from knarr.control.apiserver.store.feed import Feed
 
 if TYPE_CHECKING:
-    from protos.k8s.admissionregistration_v1_pb2 import Variable
+    from knarr.protos.k8s.admissionregistration_v1_pb2 import Variable
 
 T = TypeVar("T")
 Decisions = dict[tuple[AuthorizationCheck, str], Decision]

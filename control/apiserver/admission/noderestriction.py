@@ -9,20 +9,20 @@ from typing import Any
 
 from cryptography import x509
 
-from control.api import meta
-from control.api.cluster import nodes
-from control.api.errors import forbidden
-from control.api.kinds import by_name
-from control.api.pods import references
-from control.api.pods.staticpods import MIRROR, is_mirror
-from control.api.security import nodecertificates, revocations
-from control.api.storage import claims
-from control.apiserver.auth.node_authorizer import volumes_of
-from control.apiserver.requests.request import Request
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.control.api import meta
+from knarr.control.api.cluster import nodes
+from knarr.control.api.errors import forbidden
+from knarr.control.api.kinds import by_name
+from knarr.control.api.pods import references
+from knarr.control.api.pods.staticpods import MIRROR, is_mirror
+from knarr.control.api.security import nodecertificates, revocations
+from knarr.control.api.storage import claims
+from knarr.control.apiserver.auth.node_authorizer import volumes_of
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 NODES, CLAIMS, DRIVERS = by_name("nodes"), by_name("persistentvolumeclaims"), by_name("csidrivers")
 

@@ -3,14 +3,14 @@
 Source: Kubernetes' reference "Admission Control".
 """
 
-from control.api.errors import InternalError, forbidden, not_found
-from control.api.kinds import UnknownKind, by_name
-from control.api.validation.resources import is_extended
-from control.apiserver.auth.authorization import is_allowed
-from control.apiserver.requests.request import Attributes, Request
-from control.apiserver.store.feed import Feed
-from protos.k8s.core_v1_pb2 import Namespace, Pod, Toleration
-from protos.k8s.meta_v1_pb2 import OwnerReference
+from knarr.control.api.errors import InternalError, forbidden, not_found
+from knarr.control.api.kinds import UnknownKind, by_name
+from knarr.control.api.validation.resources import is_extended
+from knarr.control.apiserver.auth.authorization import is_allowed
+from knarr.control.apiserver.requests.request import Attributes, Request
+from knarr.control.apiserver.store.feed import Feed
+from knarr.protos.k8s.core_v1_pb2 import Namespace, Pod, Toleration
+from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 NAMESPACES = by_name("namespaces")
 HOSTNAME = "kubernetes.io/hostname"

@@ -7,17 +7,17 @@ Source: Kubernetes' page "Pod Security Admission".
 from itertools import islice
 from typing import Any
 
-from control.api.admission.podsecurity import Standard, standard_of, validate_labels, violations
-from control.api.checks.field_errors import FieldErrors
-from control.api.errors import forbidden, invalid
-from control.api.kinds import by_name
-from control.api.pods.apparmor import APPARMOR_CONTAINER
-from control.apiserver.admission.admission import NAMESPACES
-from control.apiserver.admission.warnings import add
-from control.apiserver.requests.request import Request
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of, prefix_of
-from protos.k8s.core_v1_pb2 import Pod, PodSpec, PodTemplateSpec
+from knarr.control.api.admission.podsecurity import Standard, standard_of, validate_labels, violations
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.errors import forbidden, invalid
+from knarr.control.api.kinds import by_name
+from knarr.control.api.pods.apparmor import APPARMOR_CONTAINER
+from knarr.control.apiserver.admission.admission import NAMESPACES
+from knarr.control.apiserver.admission.warnings import add
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of, prefix_of
+from knarr.protos.k8s.core_v1_pb2 import Pod, PodSpec, PodTemplateSpec
 
 PODS = by_name("pods")
 PODS_MAX = 100

@@ -11,24 +11,24 @@ from functools import partial
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from control.api import errors, meta
-from control.api.admission.matching import EXEMPT, Resource, matches_rules
-from control.api.cel.budget import ExpressionError
-from control.api.codec import DecodeError, to_json
-from control.api.fieldmanager import structure
-from control.api.formats.selectors import from_message
-from control.api.kind import Kind
-from control.api.kinds import UnknownKind, by_name
-from control.api.patching import patch
-from control.api.serialization.scalars import JSON
-from control.apiserver.admission.admission_review import matched_kind, namespace_of, replace_object, review_of
-from control.apiserver.admission.warnings import add
-from control.apiserver.requests import audit
-from control.apiserver.requests.request import Request
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of, prefix_of
-from control.apiserver.store.webhook_client import WebhookClient
-from protos.k8s.admissionregistration_v1_pb2 import (
+from knarr.control.api import errors, meta
+from knarr.control.api.admission.matching import EXEMPT, Resource, matches_rules
+from knarr.control.api.cel.budget import ExpressionError
+from knarr.control.api.codec import DecodeError, to_json
+from knarr.control.api.fieldmanager import structure
+from knarr.control.api.formats.selectors import from_message
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import UnknownKind, by_name
+from knarr.control.api.patching import patch
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.admission.admission_review import matched_kind, namespace_of, replace_object, review_of
+from knarr.control.apiserver.admission.warnings import add
+from knarr.control.apiserver.requests import audit
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of, prefix_of
+from knarr.control.apiserver.store.webhook_client import WebhookClient
+from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     MatchResources,
     MutatingAdmissionPolicy,
     MutatingAdmissionPolicyBinding,
@@ -40,7 +40,7 @@ from protos.k8s.admissionregistration_v1_pb2 import (
 )
 
 if TYPE_CHECKING:
-    from control.apiserver.admission.expressions import Expressions
+    from knarr.control.apiserver.admission.expressions import Expressions
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ async def _run(
     work: Callable[["Expressions"], T], bound: BoundPolicy, request: Request, feed: Feed, line: WebhookClient
 ) -> T:
     """Call ``work`` with the expressions of a policy. Raises Failed."""
-    from control.apiserver.admission.expressions import run
+    from knarr.control.apiserver.admission.expressions import run
 
     inputs = {"params": bound.params, "namespaceObject": namespace_of(request, feed)}
     inputs = {name: None if obj is None else to_json(obj) for name, obj in inputs.items()}

@@ -1,11 +1,11 @@
 """Admission hooks that refuse to resize a pod in a way that its node can never carry out."""
 
-from control.api.errors import Cause, forbidden
-from control.api.kinds import by_name
-from control.api.pods.resources import amounts, pod_requests
-from control.apiserver.requests.request import Request
-from control.apiserver.store.feed import Feed
-from protos.k8s.core_v1_pb2 import Node, Pod
+from knarr.control.api.errors import Cause, forbidden
+from knarr.control.api.kinds import by_name
+from knarr.control.api.pods.resources import amounts, pod_requests
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.feed import Feed
+from knarr.protos.k8s.core_v1_pb2 import Node, Pod
 
 NODES = by_name("nodes")
 

@@ -6,7 +6,7 @@ Source: Kubernetes' reference "Managing Service Accounts", the ServiceAccount ad
 from functools import cache
 from typing import Any
 
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 DEFAULT, ROOT_CA, CA_KEY = "default", "kube-root-ca.crt", "ca.crt"
 """The service account and the ConfigMap that every namespace has, and the key in the ConfigMap."""

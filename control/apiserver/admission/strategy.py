@@ -10,22 +10,22 @@ from collections.abc import Callable, Iterable, Mapping
 from operator import attrgetter
 from typing import Any
 
-from control.api.admission.normalization import DATA_SOURCES
-from control.api.defaults import set_defaults
-from control.api.kind import Kind, load
-from control.api.meta import ApiObject, copy_of, equal, set_condition
-from control.api.pods.apparmor import annotated_profile
-from control.api.pods.label_keys import merge_label_keys
-from control.api.pods.qos import qos_class
-from control.apiserver.admission import custom_strategy
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
-from protos.k8s.core_v1_pb2 import Namespace
-from protos.k8s.meta_v1_pb2 import ObjectMeta, Time
-from protos.k8s.networking_v1_pb2 import ServiceCIDR
+from knarr.control.api.admission.normalization import DATA_SOURCES
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.meta import ApiObject, copy_of, equal, set_condition
+from knarr.control.api.pods.apparmor import annotated_profile
+from knarr.control.api.pods.label_keys import merge_label_keys
+from knarr.control.api.pods.qos import qos_class
+from knarr.control.apiserver.admission import custom_strategy
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.protos.k8s.core_v1_pb2 import Namespace
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta, Time
+from knarr.protos.k8s.networking_v1_pb2 import ServiceCIDR
 
 NAMESPACE_FINALIZER = "kubernetes"
 IDENTITY = (

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from control.api import errors
-from control.api.admission.warnings import deprecations, warnings_of
-from control.api.checks.field_errors import FieldErrors
-from control.api.kind import Kind
-from control.api.meta import ApiObject
-from control.api.support.check import Finding, find_unsupported
+from knarr.control.api import errors
+from knarr.control.api.admission.warnings import deprecations, warnings_of
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.support.check import Finding, find_unsupported
 
 WARNINGS_MAX = 100
 

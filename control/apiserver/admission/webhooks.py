@@ -13,26 +13,26 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from control.api import errors
-from control.api.admission.matching import EXEMPT, matches_rules
-from control.api.cel.budget import ExpressionError
-from control.api.codec import DecodeError, from_json
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.api.patching import patch
-from control.api.serialization.scalars import JSON
-from control.api.status import from_status
-from control.apiserver.admission import plugins, policies
-from control.apiserver.admission.admission_review import matched_kind, replace_object, review_of
-from control.apiserver.admission.warnings import add
-from control.apiserver.identity import User
-from control.apiserver.requests import audit
-from control.apiserver.requests.request import Request
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.webhook_client import WebhookClient
 from knarr.concurrency.offload import compute
-from protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook
-from protos.k8s.meta_v1_pb2 import Status
+from knarr.control.api import errors
+from knarr.control.api.admission.matching import EXEMPT, matches_rules
+from knarr.control.api.cel.budget import ExpressionError
+from knarr.control.api.codec import DecodeError, from_json
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.api.patching import patch
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.api.status import from_status
+from knarr.control.apiserver.admission import plugins, policies
+from knarr.control.apiserver.admission.admission_review import matched_kind, replace_object, review_of
+from knarr.control.apiserver.admission.warnings import add
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.requests import audit
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.webhook_client import WebhookClient
+from knarr.protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook
+from knarr.protos.k8s.meta_v1_pb2 import Status
 
 MUTATING, VALIDATING = by_name("mutatingwebhookconfigurations"), by_name("validatingwebhookconfigurations")
 STREAM_OPTIONS = {
@@ -128,7 +128,7 @@ class Webhooks:
         call = Call(hook, kind, await review_of(request, kind, self._line))
         if not hook.matchConditions:
             return call
-        from control.apiserver.admission.expressions import run
+        from knarr.control.apiserver.admission.expressions import run
 
         try:
             inputs = {"request": call.review, "namespaceObject": None}

@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from urllib.parse import unquote
 
-from control.api.errors import BadRequest, Forbidden
-from control.apiserver.auth import rbac
-from control.apiserver.auth.node_authorizer import is_node_allowed, is_proxy_allowed
-from control.apiserver.identity import (
+from knarr.control.api.errors import BadRequest, Forbidden
+from knarr.control.apiserver.auth import rbac
+from knarr.control.apiserver.auth.node_authorizer import is_node_allowed, is_proxy_allowed
+from knarr.control.apiserver.identity import (
     ANONYMOUS,
     AUTHENTICATED,
     MASTERS,
@@ -20,9 +20,9 @@ from control.apiserver.identity import (
     User,
     account_groups,
 )
-from control.apiserver.requests import audit
-from control.apiserver.requests.request import Attributes
-from control.apiserver.store.feed import Feed
+from knarr.control.apiserver.requests import audit
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.apiserver.store.feed import Feed
 
 IMPERSONATE = "impersonate-"
 """Prefix of the impersonation headers, over HTTP and gRPC."""

@@ -5,13 +5,13 @@ Source: Kubernetes' reference "Using RBAC Authorization", default roles and role
 
 from collections.abc import Iterator
 
-from control.api import meta
-from control.api.security import component_roles
-from control.api.security.component_roles import EVENTS, GROUP, READ, rule
-from control.api.security.nodecertificates import GROUP as NODES
-from control.apiserver.auth import issuer
-from control.apiserver.identity import AUTHENTICATED, MASTERS, PROXY, UNAUTHENTICATED
-from protos.k8s import rbac_v1_pb2 as rbac
+from knarr.control.api import meta
+from knarr.control.api.security import component_roles
+from knarr.control.api.security.component_roles import EVENTS, GROUP, READ, rule
+from knarr.control.api.security.nodecertificates import GROUP as NODES
+from knarr.control.apiserver.auth import issuer
+from knarr.control.apiserver.identity import AUTHENTICATED, MASTERS, PROXY, UNAUTHENTICATED
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 AUTOUPDATE = "rbac.authorization.kubernetes.io/autoupdate"
 """Annotation of a built-in role. With "false", a server that starts does not restore missing rules."""

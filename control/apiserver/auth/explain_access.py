@@ -2,16 +2,16 @@
 
 from collections.abc import Iterator
 
-from control.apiserver.auth import rbac
-from control.apiserver.auth.authorization import is_allowed, is_allowed_for_component
-from control.apiserver.auth.default_roles import GROUPS
-from control.apiserver.identity import AUTHENTICATED, MASTERS, User
-from control.apiserver.requests.request import Attributes
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import prefix_of
-from control.insight.formatting import because, join_names
-from protos.k8s import rbac_v1_pb2
-from protos.knarr import insight_pb2 as pb
+from knarr.control.apiserver.auth import rbac
+from knarr.control.apiserver.auth.authorization import is_allowed, is_allowed_for_component
+from knarr.control.apiserver.auth.default_roles import GROUPS
+from knarr.control.apiserver.identity import AUTHENTICATED, MASTERS, User
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import prefix_of
+from knarr.control.insight.formatting import because, join_names
+from knarr.protos.k8s import rbac_v1_pb2
+from knarr.protos.knarr import insight_pb2 as pb
 
 ACCOUNT = "system:serviceaccount:"
 COMPONENT_ROLE_PREFIXES = ("system:kube-", "system:volume-", "knarr:")

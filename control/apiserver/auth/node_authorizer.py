@@ -8,20 +8,20 @@ Source: Kubernetes' reference "Using Node Authorization".
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from control.api.cluster import apiservers
-from control.api.cluster.nodes import LEASE_NAMESPACE, UPGRADE_LEASE, is_unrestricted
-from control.api.formats.selectors import required_value
-from control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
-from control.api.kinds import by_name
-from control.api.networking import ingress
-from control.api.pods import references
-from control.api.security.component_roles import EVENTS, READ, rule
-from control.api.storage import claims
-from control.apiserver.auth import rbac
-from control.apiserver.auth.default_roles import REVIEWS
-from control.apiserver.requests.request import Attributes
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of, prefix_of
+from knarr.control.api.cluster import apiservers
+from knarr.control.api.cluster.nodes import LEASE_NAMESPACE, UPGRADE_LEASE, is_unrestricted
+from knarr.control.api.formats.selectors import required_value
+from knarr.control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
+from knarr.control.api.kinds import by_name
+from knarr.control.api.networking import ingress
+from knarr.control.api.pods import references
+from knarr.control.api.security.component_roles import EVENTS, READ, rule
+from knarr.control.api.storage import claims
+from knarr.control.apiserver.auth import rbac
+from knarr.control.apiserver.auth.default_roles import REVIEWS
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of, prefix_of
 
 EVERY_NODE = (
     EVENTS,

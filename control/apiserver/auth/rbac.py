@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, reduce
 from typing import Any
 
-from control.api.formats.selectors import from_message
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.apiserver.identity import User
-from control.apiserver.store.cache import Cache
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of, prefix_of
-from protos.k8s import rbac_v1_pb2 as rbac
+from knarr.control.api.formats.selectors import from_message
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.store.cache import Cache
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of, prefix_of
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 ROLES, CLUSTER_ROLES = by_name("roles"), by_name("clusterroles")
 BINDINGS, CLUSTER_BINDINGS = by_name("rolebindings"), by_name("clusterrolebindings")

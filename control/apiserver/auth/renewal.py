@@ -10,15 +10,15 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from control.api import errors
-from control.api.cluster.nodes import CONTROL_PLANE, LEASE_NAMESPACE
-from control.api.formats import times
-from control.api.kinds import by_name
-from control.api.security import renewaltokens
-from control.apiserver.auth.revocation import require_not_revoked
-from control.apiserver.identity import User, user_of_der
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of
+from knarr.control.api import errors
+from knarr.control.api.cluster.nodes import CONTROL_PLANE, LEASE_NAMESPACE
+from knarr.control.api.formats import times
+from knarr.control.api.kinds import by_name
+from knarr.control.api.security import renewaltokens
+from knarr.control.apiserver.auth.revocation import require_not_revoked
+from knarr.control.apiserver.identity import User, user_of_der
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of
 
 NODES, LEASES = by_name("nodes"), by_name("leases")
 SILENT_S = 25.0

@@ -2,12 +2,12 @@
 
 from contextvars import ContextVar
 
-from control.api.errors import Unauthorized
-from control.api.kinds import by_name
-from control.api.security import revocations
-from control.apiserver.identity import MASTERS, User
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of
+from knarr.control.api.errors import Unauthorized
+from knarr.control.api.kinds import by_name
+from knarr.control.api.security import revocations
+from knarr.control.apiserver.identity import MASTERS, User
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of
 
 CONFIG_MAPS = by_name("configmaps")
 LIST = key_of(CONFIG_MAPS, revocations.NAMESPACE, revocations.NAME)

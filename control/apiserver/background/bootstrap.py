@@ -3,21 +3,21 @@
 import asyncio
 import logging
 
-from control.api import errors
-from control.api.cluster import default_objects
-from control.api.meta import ApiObject
-from control.api.pods import priorities
-from control.apiserver.admission.admission import PERMANENT
-from control.apiserver.auth import default_roles
-from control.apiserver.auth.rbac import CLUSTER_ROLES
-from control.apiserver.objects.allocation import SERVICES
-from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.writes import WriteOptions
-from control.apiserver.requests import default_flows
-from protos.k8s.core_v1_pb2 import Namespace, Service
-from protos.k8s.flowcontrol_v1_pb2 import FlowSchema, PriorityLevelConfiguration
-from protos.k8s.meta_v1_pb2 import ObjectMeta
-from protos.k8s.scheduling_v1_pb2 import PriorityClass
+from knarr.control.api import errors
+from knarr.control.api.cluster import default_objects
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.pods import priorities
+from knarr.control.apiserver.admission.admission import PERMANENT
+from knarr.control.apiserver.auth import default_roles
+from knarr.control.apiserver.auth.rbac import CLUSTER_ROLES
+from knarr.control.apiserver.objects.allocation import SERVICES
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.writes import WriteOptions
+from knarr.control.apiserver.requests import default_flows
+from knarr.protos.k8s.core_v1_pb2 import Namespace, Service
+from knarr.protos.k8s.flowcontrol_v1_pb2 import FlowSchema, PriorityLevelConfiguration
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.protos.k8s.scheduling_v1_pb2 import PriorityClass
 
 log = logging.getLogger(__name__)
 

@@ -6,14 +6,14 @@ whose names were taken, because the names may now be free, and those whose statu
 
 import logging
 
-from control.api import errors, meta
-from control.api.custom.definitions import kind_of
-from control.api.custom.status import warnings_of
-from control.apiserver.objects.deletion import CLEANUP
-from control.apiserver.objects.reader import select
-from control.apiserver.objects.registry import Registry
-from control.apiserver.store.feed import DEFINITIONS
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.control.api import errors, meta
+from knarr.control.api.custom.definitions import kind_of
+from knarr.control.api.custom.status import warnings_of
+from knarr.control.apiserver.objects.deletion import CLEANUP
+from knarr.control.apiserver.objects.reader import select
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.store.feed import DEFINITIONS
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 log = logging.getLogger(__name__)
 

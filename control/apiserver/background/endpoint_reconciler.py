@@ -13,19 +13,19 @@ from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
 from typing import Any
 
-from control.api import errors, meta
-from control.api.codec import MAGIC, DecodeError, from_envelope, to_envelope
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.api.meta import ObjectT
-from control.apiserver.objects.registry import Registry
-from control.apiserver.store.storage import key_of
 from knarr.concurrency.clock import until_tick
-from protos.k8s.core_v1_pb2 import Endpoints
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from protos.k8s.meta_v1_pb2 import ObjectMeta
-from raftstore.client import Client, prefix_end
-from raftstore.client import errors as etcd_errors
+from knarr.control.api import errors, meta
+from knarr.control.api.codec import MAGIC, DecodeError, from_envelope, to_envelope
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.api.meta import ObjectT
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.store.storage import key_of
+from knarr.protos.k8s.core_v1_pb2 import Endpoints
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.raftstore.client import Client, prefix_end
+from knarr.raftstore.client import errors as etcd_errors
 
 log = logging.getLogger(__name__)
 

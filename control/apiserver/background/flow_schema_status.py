@@ -2,11 +2,11 @@
 
 import logging
 
-from control.api import errors, meta
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.flow_control import LEVELS, SCHEMAS, Fairness
-from control.apiserver.store.preconditions import NOTHING, Basis
-from protos.k8s.flowcontrol_v1_pb2 import FlowSchema
+from knarr.control.api import errors, meta
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.flow_control import LEVELS, SCHEMAS, Fairness
+from knarr.control.apiserver.store.preconditions import NOTHING, Basis
+from knarr.protos.k8s.flowcontrol_v1_pb2 import FlowSchema
 
 log = logging.getLogger(__name__)
 

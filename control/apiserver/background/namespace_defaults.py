@@ -8,17 +8,17 @@ import logging
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from control.api import errors, meta
-from control.api.kinds import by_message, by_name
-from control.api.security.ca_certificates import covers
-from control.apiserver.admission.admission import NAMESPACES
-from control.apiserver.admission.service_account import CA_KEY, DEFAULT, ROOT_CA
-from control.apiserver.objects.registry import Registry
-from control.apiserver.store.cache import Change, Cursor
-from control.apiserver.store.storage import key_of
-from protos.k8s.core_v1_pb2 import ConfigMap, ServiceAccount
-from protos.k8s.meta_v1_pb2 import ObjectMeta
-from protos.k8s.rbac_v1_pb2 import Role
+from knarr.control.api import errors, meta
+from knarr.control.api.kinds import by_message, by_name
+from knarr.control.api.security.ca_certificates import covers
+from knarr.control.apiserver.admission.admission import NAMESPACES
+from knarr.control.apiserver.admission.service_account import CA_KEY, DEFAULT, ROOT_CA
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.store.cache import Change, Cursor
+from knarr.control.apiserver.store.storage import key_of
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, ServiceAccount
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.protos.k8s.rbac_v1_pb2 import Role
 
 log = logging.getLogger(__name__)
 

@@ -10,14 +10,14 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from control.api import errors, meta
-from control.api.kind import Kind
-from control.api.meta import ApiObject
-from control.apiserver.admission.admission import NAMESPACES
-from control.apiserver.admission.strategy import NAMESPACE_FINALIZER
-from control.apiserver.objects.reader import Selection, select
-from control.apiserver.objects.registry import Registry
-from protos.k8s.core_v1_pb2 import Namespace
+from knarr.control.api import errors, meta
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject
+from knarr.control.apiserver.admission.admission import NAMESPACES
+from knarr.control.apiserver.admission.strategy import NAMESPACE_FINALIZER
+from knarr.control.apiserver.objects.reader import Selection, select
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.protos.k8s.core_v1_pb2 import Namespace
 
 log = logging.getLogger(__name__)
 

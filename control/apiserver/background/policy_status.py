@@ -7,14 +7,14 @@ import logging
 from collections.abc import Iterator
 from contextlib import suppress
 
-from control.api import errors, meta
-from control.api.kind import Kind
-from control.api.kinds import UnknownKind
-from control.apiserver.admission.policies import VALIDATING
-from control.apiserver.objects.registry import Registry
-from control.apiserver.store.preconditions import NOTHING, Basis
 from knarr.concurrency.offload import TooLong, compute
-from protos.k8s.admissionregistration_v1_pb2 import (
+from knarr.control.api import errors, meta
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import UnknownKind
+from knarr.control.apiserver.admission.policies import VALIDATING
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.store.preconditions import NOTHING, Basis
+from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     ExpressionWarning,
     ValidatingAdmissionPolicy,
     ValidatingAdmissionPolicySpec,
@@ -74,13 +74,13 @@ async def complete_policy(server: Registry, policy: ValidatingAdmissionPolicy) -
 def _warnings(
     spec: ValidatingAdmissionPolicySpec, kinds: list[Kind], params: Kind | None
 ) -> Iterator[ExpressionWarning]:
-    from control.api.cel.budget import ExpressionError
-    from control.api.cel.checker import check
-    from control.api.cel.declarations import policy_scope, with_variables
-    from control.api.cel.types import DYN, Type
-    from control.api.checks.field_errors import FieldErrors
-    from control.api.custom.cel_types import type_of
-    from control.api.openapi import name_of, schemas_of
+    from knarr.control.api.cel.budget import ExpressionError
+    from knarr.control.api.cel.checker import check
+    from knarr.control.api.cel.declarations import policy_scope, with_variables
+    from knarr.control.api.cel.types import DYN, Type
+    from knarr.control.api.checks.field_errors import FieldErrors
+    from knarr.control.api.custom.cel_types import type_of
+    from knarr.control.api.openapi import name_of, schemas_of
 
     def cel_type(kind: Kind | None) -> Type:
         schemas = schemas_of([kind] if kind else [])

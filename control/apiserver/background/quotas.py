@@ -3,11 +3,11 @@
 import asyncio
 import logging
 
-from control.api import errors, meta
-from control.api.admission import quotas
-from control.apiserver.admission.admission import QUOTAS, quota_usage
-from control.apiserver.objects.registry import Registry
-from protos.k8s.core_v1_pb2 import ResourceQuota
+from knarr.control.api import errors, meta
+from knarr.control.api.admission import quotas
+from knarr.control.apiserver.admission.admission import QUOTAS, quota_usage
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.protos.k8s.core_v1_pb2 import ResourceQuota
 
 log = logging.getLogger(__name__)
 

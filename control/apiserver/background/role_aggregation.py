@@ -9,12 +9,12 @@ import hashlib
 import logging
 from collections.abc import Iterable
 
-from control.api import errors, meta
-from control.api.formats.selectors import from_message
-from control.apiserver.auth.default_roles import LEVELS
-from control.apiserver.auth.rbac import CLUSTER_ROLES
-from control.apiserver.objects.registry import Registry
-from protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
+from knarr.control.api import errors, meta
+from knarr.control.api.formats.selectors import from_message
+from knarr.control.apiserver.auth.default_roles import LEVELS
+from knarr.control.apiserver.auth.rbac import CLUSTER_ROLES
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 
 log = logging.getLogger(__name__)
 

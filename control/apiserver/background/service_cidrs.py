@@ -11,10 +11,11 @@ import hashlib
 import logging
 from collections.abc import Awaitable
 
-from control.api import errors, meta
-from control.api.formats import times
-from control.api.kinds import by_name
-from control.apiserver.objects.clusterips import (
+from knarr.concurrency.offload import compute
+from knarr.control.api import errors, meta
+from knarr.control.api.formats import times
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.objects.clusterips import (
     ADDRESSES,
     FINALIZER,
     NAME,
@@ -24,11 +25,10 @@ from control.apiserver.objects.clusterips import (
     find_duplicates,
     in_use,
 )
-from control.apiserver.objects.registry import DeleteOptions, Registry
-from control.apiserver.objects.service_allocator import ALLOCATOR_NAME, MANAGER
-from knarr.concurrency.offload import compute
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import ServiceCIDR
+from knarr.control.apiserver.objects.registry import DeleteOptions, Registry
+from knarr.control.apiserver.objects.service_allocator import ALLOCATOR_NAME, MANAGER
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.networking_v1_pb2 import ServiceCIDR
 
 log = logging.getLogger(__name__)
 

@@ -5,14 +5,14 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
-from control.api import errors, meta
-from control.api.security.ca_certificates import covers
-from control.apiserver.admission.service_account import CA_KEY
-from control.apiserver.objects.account_tokens import ACCOUNTS, SECRETS, token_for_secret
-from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.writer import DeleteOptions
-from control.apiserver.store.storage import key_of
-from protos.k8s.core_v1_pb2 import Secret
+from knarr.control.api import errors, meta
+from knarr.control.api.security.ca_certificates import covers
+from knarr.control.apiserver.admission.service_account import CA_KEY
+from knarr.control.apiserver.objects.account_tokens import ACCOUNTS, SECRETS, token_for_secret
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.writer import DeleteOptions
+from knarr.control.apiserver.store.storage import key_of
+from knarr.protos.k8s.core_v1_pb2 import Secret
 
 log = logging.getLogger(__name__)
 

@@ -4,12 +4,12 @@ import asyncio
 import logging
 from contextlib import aclosing
 
-from control.api import errors, meta
-from control.apiserver.identity import LOCAL
-from control.apiserver.objects.pods import PODS
-from control.apiserver.objects.reader import select
-from control.apiserver.objects.registry import Registry
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import errors, meta
+from knarr.control.apiserver.identity import LOCAL
+from knarr.control.apiserver.objects.pods import PODS
+from knarr.control.apiserver.objects.reader import select
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.protos.knarr import insight_pb2 as pb
 
 log = logging.getLogger(__name__)
 
@@ -52,8 +52,8 @@ async def _listen(registry: Registry, waiting: asyncio.Queue[tuple[float, pb.Obj
 async def _send(registry: Registry, endpoint: str, waiting: asyncio.Queue[tuple[float, pb.ObjectRef]]) -> None:
     import aiohttp
 
-    from control.apiserver.diagnostics.trace import trace_pod
-    from control.insight.otlp import PATH, request_of
+    from knarr.control.apiserver.diagnostics.trace import trace_pod
+    from knarr.control.insight.otlp import PATH, request_of
 
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(POST_S)) as session:
         while True:

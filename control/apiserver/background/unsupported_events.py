@@ -8,16 +8,16 @@ import logging
 import time
 from collections.abc import Sequence
 
-from control.api import errors, meta
-from control.api.cluster.events import new_event, reference_to
-from control.api.groups import SERVED
-from control.api.meta import ApiObject
-from control.api.support.check import Finding, find_unsupported
-from control.apiserver.objects.registry import Registry
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of
 from knarr.concurrency.offload import compute
-from protos.k8s.core_v1_pb2 import Event
+from knarr.control.api import errors, meta
+from knarr.control.api.cluster.events import new_event, reference_to
+from knarr.control.api.groups import SERVED
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.support.check import Finding, find_unsupported
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of
+from knarr.protos.k8s.core_v1_pb2 import Event
 
 log = logging.getLogger(__name__)
 

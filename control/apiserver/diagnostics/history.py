@@ -2,18 +2,18 @@
 
 from collections.abc import Callable
 
-from control.api import errors
-from control.api.formats import times
-from control.api.kind import Kind
-from control.api.kinds import stored_kind
-from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.versions import to_served_version
-from control.apiserver.store.cache import pack
-from control.apiserver.store.journal import Entry, Mark
-from control.apiserver.store.storage import Past
-from control.insight.changes import changes
 from knarr.concurrency.offload import compute
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import errors
+from knarr.control.api.formats import times
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import stored_kind
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.versions import to_served_version
+from knarr.control.apiserver.store.cache import pack
+from knarr.control.apiserver.store.journal import Entry, Mark
+from knarr.control.apiserver.store.storage import Past
+from knarr.control.insight.changes import changes
+from knarr.protos.knarr import insight_pb2 as pb
 
 VERSIONS, WRITES = 50, 100
 """The default numbers of versions and writes to return."""

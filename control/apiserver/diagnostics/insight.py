@@ -6,21 +6,21 @@ are imported on first use, because they import much of the scheduler and the con
 
 from typing import TYPE_CHECKING
 
-from control.api import errors
-from control.api.kind import Kind
-from control.api.kinds import UnknownKind, stored_kind
-from control.apiserver.auth.authorization import authorize, is_allowed
-from control.apiserver.diagnostics import history
-from control.apiserver.identity import AUTHENTICATED, User
-from control.apiserver.objects.reader import FRESH_S
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.request import Attributes
 from knarr.concurrency.offload import compute
-from protos.k8s.core_v1_pb2 import Pod
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import errors
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import UnknownKind, stored_kind
+from knarr.control.apiserver.auth.authorization import authorize, is_allowed
+from knarr.control.apiserver.diagnostics import history
+from knarr.control.apiserver.identity import AUTHENTICATED, User
+from knarr.control.apiserver.objects.reader import FRESH_S
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
-    from control.insight.cluster_view import ClusterView
+    from knarr.control.insight.cluster_view import ClusterView
 
 
 async def moment(registry: Registry, user: User, request: pb.MomentRequest) -> pb.Moment:
@@ -47,10 +47,10 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
     """Explain the state of an object, or why a user may not do something."""
     if request.verb:
         return _access(registry, user, request)
-    from control.apiserver.diagnostics import snapshots
-    from control.apiserver.diagnostics.node_queries import explain_with_node_data
-    from control.insight.deleted import why_deleted
-    from control.insight.why import why as explain
+    from knarr.control.apiserver.diagnostics import snapshots
+    from knarr.control.apiserver.diagnostics.node_queries import explain_with_node_data
+    from knarr.control.insight.deleted import why_deleted
+    from knarr.control.insight.why import why as explain
 
     namespace, name = request.object.namespace, request.object.name
     if not name:
@@ -74,9 +74,9 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
 
 async def _problems(registry: Registry, user: User, ref: pb.ObjectRef, passive: bool) -> pb.WhyResponse:
     """All problems in a namespace, which requires permission to list its pods; or all problems of one kind."""
-    from control.apiserver.diagnostics.node_queries import explain_with_node_data
-    from control.apiserver.objects.pods import PODS
-    from control.insight.overview import overview
+    from knarr.control.apiserver.diagnostics.node_queries import explain_with_node_data
+    from knarr.control.apiserver.objects.pods import PODS
+    from knarr.control.insight.overview import overview
 
     kind = _kind(registry, ref) if ref.kind else PODS
     namespace, plural = ref.namespace if kind.namespaced else "", kind.resource if ref.kind else ""
@@ -89,8 +89,8 @@ async def _problems(registry: Registry, user: User, ref: pb.ObjectRef, passive: 
 
 async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> "ClusterView | None":
     """The cluster state at the time when the scheduler chose the pod's node."""
-    from control.apiserver.diagnostics import snapshots
-    from control.apiserver.objects.pods import PODS
+    from knarr.control.apiserver.diagnostics import snapshots
+    from knarr.control.apiserver.objects.pods import PODS
 
     past, oldest = await registry.past(PODS, pod.metadata.namespace, pod.metadata.name)
     placed = next((at for at, entry in enumerate(past) if entry.stored and entry.stored.obj.spec.nodeName), 0)
@@ -102,7 +102,7 @@ async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> "Clu
 
 
 def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyResponse:
-    from control.apiserver.auth.explain_access import why_access
+    from knarr.control.apiserver.auth.explain_access import why_access
 
     feed, ref, caller = registry.feed, request.object, user.asker or user
     if request.user:
@@ -116,8 +116,8 @@ def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyRes
 
 async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.TreeResponse:
     """The objects that an object owns or leads to."""
-    from control.apiserver.diagnostics import snapshots
-    from control.insight.tree import tree as grow
+    from knarr.control.apiserver.diagnostics import snapshots
+    from knarr.control.insight.tree import tree as grow
 
     kind = _require_readable(registry, user, request.object)
     await registry.feed.reach(await registry.revision(), FRESH_S)
@@ -128,7 +128,7 @@ async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.Tr
 
 async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.TraceResponse:
     """The spans of all services for a pod, or for the newest pod of a workload."""
-    from control.apiserver.diagnostics.trace import pod_of, trace_pod
+    from knarr.control.apiserver.diagnostics.trace import pod_of, trace_pod
 
     kind, ref = _require_readable(registry, user, request.object), request.object
     if kind.native != "Pod":

@@ -12,19 +12,19 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from control.api import errors
-from control.api.kinds import by_name
-from control.apiserver.auth.authorization import is_allowed
-from control.apiserver.diagnostics.snapshots import current_snapshot
-from control.apiserver.identity import User
-from control.apiserver.kubelets import GrpcKubelet, Kubelet
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.request import Attributes
-from control.insight.cluster_view import TOPICS, ClusterView, NodeQuery, log_lines, log_request
-from control.insight.node_queries import QUERIES_MAX, QUERY_TIMEOUT_S, ROUNDS, node_of, run_query, timeout_of
 from knarr.concurrency.offload import compute
-from protos.k8s.core_v1_pb2 import Node
-from protos.knarr import node_pb2
+from knarr.control.api import errors
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.auth.authorization import is_allowed
+from knarr.control.apiserver.diagnostics.snapshots import current_snapshot
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.kubelets import GrpcKubelet, Kubelet
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.insight.cluster_view import TOPICS, ClusterView, NodeQuery, log_lines, log_request
+from knarr.control.insight.node_queries import QUERIES_MAX, QUERY_TIMEOUT_S, ROUNDS, node_of, run_query, timeout_of
+from knarr.protos.k8s.core_v1_pb2 import Node
+from knarr.protos.knarr import node_pb2
 
 T = TypeVar("T")
 
@@ -78,7 +78,7 @@ async def _run_query(registry: Registry, user: User, cluster: ClusterView, quest
 
 
 class _GrpcKubelets:
-    """See ``control.insight.node_queries.Kubelets``."""
+    """See ``knarr.control.insight.node_queries.Kubelets``."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry

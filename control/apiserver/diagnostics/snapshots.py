@@ -4,16 +4,16 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from control.api import errors
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.apiserver.auth.authorization import is_allowed
-from control.apiserver.identity import AUTHENTICATED, User
-from control.apiserver.objects.reader import select
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.request import Attributes
-from control.apiserver.store.storage import prefix_of
-from control.insight.cluster_view import ClusterView
+from knarr.control.api import errors
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.auth.authorization import is_allowed
+from knarr.control.apiserver.identity import AUTHENTICATED, User
+from knarr.control.apiserver.objects.reader import select
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.apiserver.store.storage import prefix_of
+from knarr.control.insight.cluster_view import ClusterView
 
 SCHEDULING_KINDS = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentvolumes", "storageclasses")
 """The kinds that decide where a pod runs."""

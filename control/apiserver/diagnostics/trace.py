@@ -4,23 +4,23 @@ import re
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from typing import Any
 
-from control.api import errors
-from control.api.cluster.events import FIRST_CONNECTION
-from control.api.kinds import by_name
-from control.api.meta import ApiObject
-from control.apiserver.auth.authorization import is_allowed
-from control.apiserver.diagnostics import snapshots
-from control.apiserver.diagnostics.history import history
-from control.apiserver.identity import User
-from control.apiserver.objects.pods import PODS
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.request import Attributes
-from control.insight.cluster_view import ClusterView
-from control.insight.endpoints import selected_pods
-from control.insight.timeline import seconds, text, timeline
-from control.insight.workloads import pods_of
-from protos.k8s.core_v1_pb2 import Endpoints, Pod, Service
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import errors
+from knarr.control.api.cluster.events import FIRST_CONNECTION
+from knarr.control.api.kinds import by_name
+from knarr.control.api.meta import ApiObject
+from knarr.control.apiserver.auth.authorization import is_allowed
+from knarr.control.apiserver.diagnostics import snapshots
+from knarr.control.apiserver.diagnostics.history import history
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.objects.pods import PODS
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.endpoints import selected_pods
+from knarr.control.insight.timeline import seconds, text, timeline
+from knarr.control.insight.workloads import pods_of
+from knarr.protos.k8s.core_v1_pb2 import Endpoints, Pod, Service
+from knarr.protos.knarr import insight_pb2 as pb
 
 ENDPOINTS, NODES = by_name("endpoints"), by_name("nodes")
 PULLED = re.compile(r'Successfully pulled image "([^"]+)".* Image size: (\d+) bytes')

@@ -7,17 +7,17 @@ from contextlib import aclosing, contextmanager
 from functools import partial
 from typing import Any
 
-from control.api import errors
-from control.api.cluster.nodes import HOLLOW, runs_knarr_kubelet
-from control.api.kind import MessageT
-from control.api.kinds import by_name
-from control.apiserver.kubelets import GrpcKubelet, HttpKubelet, Kubelet
-from control.apiserver.objects.registry import Registry
-from control.relay import deliver
+from knarr.control.api import errors
+from knarr.control.api.cluster.nodes import HOLLOW, runs_knarr_kubelet
+from knarr.control.api.kind import MessageT
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.kubelets import GrpcKubelet, HttpKubelet, Kubelet
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.relay import deliver
+from knarr.protos.k8s.core_v1_pb2 import Node, Pod
+from knarr.protos.knarr import stream_pb2 as stream
+from knarr.protos.knarr.insight_pb2 import Span
 from knarr.rpc.tls import TLS, Reloading
-from protos.k8s.core_v1_pb2 import Node, Pod
-from protos.knarr import stream_pb2 as stream
-from protos.knarr.insight_pb2 import Span
 
 PODS, NODES = by_name("pods"), by_name("nodes")
 SPANS_S = 0.5

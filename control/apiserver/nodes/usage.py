@@ -7,18 +7,18 @@ from collections.abc import Callable, Iterable, Mapping
 from fractions import Fraction
 from typing import Any
 
-from control.api import errors
-from control.api.cluster.nodes import HOLLOW
-from control.api.formats.quantity import format_value
-from control.api.kind import Kind
-from control.apiserver.kubelets import Kubelet
-from control.apiserver.nodes.relay import NODES, PODS, NodeRelay
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of
-from protos.k8s.core_v1_pb2 import Node, Pod
-from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
-from protos.k8s.resource_pb2 import Quantity
-from protos.knarr import node_pb2 as pb
+from knarr.control.api import errors
+from knarr.control.api.cluster.nodes import HOLLOW
+from knarr.control.api.formats.quantity import format_value
+from knarr.control.api.kind import Kind
+from knarr.control.apiserver.kubelets import Kubelet
+from knarr.control.apiserver.nodes.relay import NODES, PODS, NodeRelay
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of
+from knarr.protos.k8s.core_v1_pb2 import Node, Pod
+from knarr.protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
+from knarr.protos.k8s.resource_pb2 import Quantity
+from knarr.protos.knarr import node_pb2 as pb
 
 log = logging.getLogger(__name__)
 

@@ -9,24 +9,24 @@ import uuid
 from collections.abc import Collection
 from typing import Any
 
-from control.api import errors, meta
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.api.meta import ApiObject
-from control.api.pods.staticpods import is_mirror
-from control.api.security import jointokens, renewaltokens
-from control.apiserver.admission import service_account
-from control.apiserver.admission.noderestriction import audiences_for
-from control.apiserver.auth.authorization import is_allowed
-from control.apiserver.auth.rbac import ACCOUNT
-from control.apiserver.auth.renewal import user_of_renewal_token
-from control.apiserver.identity import AUTHENTICATED, User, account_groups
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.request import Attributes, Request
-from control.apiserver.store.storage import key_of
+from knarr.control.api import errors, meta
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.pods.staticpods import is_mirror
+from knarr.control.api.security import jointokens, renewaltokens
+from knarr.control.apiserver.admission import service_account
+from knarr.control.apiserver.admission.noderestriction import audiences_for
+from knarr.control.apiserver.auth.authorization import is_allowed
+from knarr.control.apiserver.auth.rbac import ACCOUNT
+from knarr.control.apiserver.auth.renewal import user_of_renewal_token
+from knarr.control.apiserver.identity import AUTHENTICATED, User, account_groups
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.request import Attributes, Request
+from knarr.control.apiserver.store.storage import key_of
 from knarr.formats import jwt
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview
 
 SECRETS = by_name("secrets")
 ACCOUNTS, PODS, NODES = by_name("serviceaccounts"), by_name("pods"), by_name("nodes")

@@ -7,17 +7,18 @@ import random
 from collections.abc import Iterator
 from typing import Any, Protocol
 
-from control.api import errors, meta
-from control.api.custom.status import accept_names, report_unevaluated_rules
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.api.meta import ObjectT
-from control.api.pods.staticpods import is_mirror
-from control.apiserver.admission import service_account, strategy
-from control.apiserver.auth.issuer import Issuer
-from control.apiserver.objects import clusterips
-from control.apiserver.objects.pod_cidrs import NODES, PodRanges
-from control.apiserver.objects.service_allocator import (
+from knarr.concurrency.offload import edit
+from knarr.control.api import errors, meta
+from knarr.control.api.custom.status import accept_names, report_unevaluated_rules
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.api.meta import ObjectT
+from knarr.control.api.pods.staticpods import is_mirror
+from knarr.control.apiserver.admission import service_account, strategy
+from knarr.control.apiserver.auth.issuer import Issuer
+from knarr.control.apiserver.objects import clusterips
+from knarr.control.apiserver.objects.pod_cidrs import NODES, PodRanges
+from knarr.control.apiserver.objects.service_allocator import (
     ALLOCATOR_NAME,
     MANAGER,
     Allocator,
@@ -25,12 +26,11 @@ from control.apiserver.objects.service_allocator import (
     NotAvailable,
     claims_of,
 )
-from control.apiserver.store.feed import DEFINITIONS, Feed
-from control.apiserver.store.preconditions import NOTHING, Basis, Companion
-from control.apiserver.store.storage import key_of
-from knarr.concurrency.offload import edit
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.control.apiserver.store.feed import DEFINITIONS, Feed
+from knarr.control.apiserver.store.preconditions import NOTHING, Basis, Companion
+from knarr.control.apiserver.store.storage import key_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 SERVICES, PODS, ACCOUNTS = by_name("services"), by_name("pods"), by_name("serviceaccounts")
 IP_ADDRESSES = by_name("ipaddresses")

@@ -6,21 +6,21 @@ Source: structured-merge-diff, merge/update.go; apimachinery, util/managedfields
 import json
 from functools import reduce
 
-from control.api import errors
-from control.api.checks.field_errors import FieldErrors
-from control.api.codec import DecodeError, from_json, to_json
-from control.api.fieldmanager import fieldsets, managedfields, structure
-from control.api.fieldmanager.comparison import compare
-from control.api.fieldmanager.fieldsets import Tree
-from control.api.fieldmanager.managedfields import APPLY, UPDATE, Entry, Manager
-from control.api.fieldmanager.structure import Type
-from control.api.kind import Kind
-from control.api.meta import ApiObject
-from control.api.serialization.scalars import JSON, canonical
-from control.api.validation.custom import check_nulls
-from control.api.validation.objectmeta import ANNOTATIONS_BYTES_MAX
-from control.apiserver.objects.ownership import Write, writable
-from control.apiserver.objects.patching import decode_error, name_error, undeclared_fields_error
+from knarr.control.api import errors
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.codec import DecodeError, from_json, to_json
+from knarr.control.api.fieldmanager import fieldsets, managedfields, structure
+from knarr.control.api.fieldmanager.comparison import compare
+from knarr.control.api.fieldmanager.fieldsets import Tree
+from knarr.control.api.fieldmanager.managedfields import APPLY, UPDATE, Entry, Manager
+from knarr.control.api.fieldmanager.structure import Type
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.serialization.scalars import JSON, canonical
+from knarr.control.api.validation.custom import check_nulls
+from knarr.control.api.validation.objectmeta import ANNOTATIONS_BYTES_MAX
+from knarr.control.apiserver.objects.ownership import Write, writable
+from knarr.control.apiserver.objects.patching import decode_error, name_error, undeclared_fields_error
 
 BEFORE_FIRST_APPLY = "before-first-apply"
 """The manager of the existing fields when an object without entries is applied."""

@@ -7,20 +7,20 @@ from collections.abc import Iterable, Iterator
 from ipaddress import ip_address, ip_network
 from typing import Any
 
-from control.api import meta
-from control.api.checks import names
-from control.api.formats import times
-from control.api.kinds import by_name
-from control.api.validation.service import HEADLESS
-from control.apiserver.admission import strategy
-from control.apiserver.identity import SERVER_MANAGER
-from control.apiserver.objects import ownership
-from control.apiserver.objects.service_allocator import ALLOCATOR_NAME, MANAGER, Network
-from control.apiserver.store.cache import Cache
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.preconditions import Companion
-from protos.k8s.core_v1_pb2 import Service
-from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
+from knarr.control.api import meta
+from knarr.control.api.checks import names
+from knarr.control.api.formats import times
+from knarr.control.api.kinds import by_name
+from knarr.control.api.validation.service import HEADLESS
+from knarr.control.apiserver.admission import strategy
+from knarr.control.apiserver.identity import SERVER_MANAGER
+from knarr.control.apiserver.objects import ownership
+from knarr.control.apiserver.objects.service_allocator import ALLOCATOR_NAME, MANAGER, Network
+from knarr.control.apiserver.store.cache import Cache
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.preconditions import Companion
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
 SERVICES, ADDRESSES, RANGES = by_name("services"), by_name("ipaddresses"), by_name("servicecidrs")
 NAME = "kubernetes"

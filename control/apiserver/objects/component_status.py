@@ -6,12 +6,12 @@ correct on every host.
 
 import time
 
-from control.api import errors
-from control.api.formats import times
-from control.api.kinds import by_name
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import Storage, key_of
-from protos.k8s.core_v1_pb2 import ComponentStatus
+from knarr.control.api import errors
+from knarr.control.api.formats import times
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import Storage, key_of
+from knarr.protos.k8s.core_v1_pb2 import ComponentStatus
 
 LEASES = by_name("leases")
 

@@ -10,21 +10,21 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
-from control.api.admission.quotas import MEASURED
-from control.api.kind import Kind, load
-from control.api.meta import ApiObject
-from control.apiserver.admission import admission
-from control.apiserver.admission.chain import DYNAMIC_ADMISSION_KINDS, has_webhooks_or_policies
-from control.apiserver.admission.webhooks import MUTATING, VALIDATING
-from control.apiserver.auth.authorization import reauthorize
-from control.apiserver.objects.reader import FRESH_S
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.preconditions import NOTHING, Basis, Outdated
-from control.apiserver.store.storage import Storage, Stored
-from protos.k8s.core_v1_pb2 import ResourceQuota
+from knarr.control.api.admission.quotas import MEASURED
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.meta import ApiObject
+from knarr.control.apiserver.admission import admission
+from knarr.control.apiserver.admission.chain import DYNAMIC_ADMISSION_KINDS, has_webhooks_or_policies
+from knarr.control.apiserver.admission.webhooks import MUTATING, VALIDATING
+from knarr.control.apiserver.auth.authorization import reauthorize
+from knarr.control.apiserver.objects.reader import FRESH_S
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.preconditions import NOTHING, Basis, Outdated
+from knarr.control.apiserver.store.storage import Storage, Stored
+from knarr.protos.k8s.core_v1_pb2 import ResourceQuota
 
 if TYPE_CHECKING:
-    from control.apiserver.objects.allocation import Server
+    from knarr.control.apiserver.objects.allocation import Server
 
 RULES = frozenset({*DYNAMIC_ADMISSION_KINDS, *admission.ADMISSION_INPUTS} - {admission.NAMESPACES})
 """Kinds whose objects govern other writes. A write is retried if one of them has changed at another server."""

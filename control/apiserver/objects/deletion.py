@@ -9,9 +9,9 @@ Source: apiserver, registry/rest/delete.go.
 from dataclasses import dataclass, replace
 from typing import Any
 
-from control.api import errors
-from control.api.kind import Kind
-from control.api.meta import ApiObject, copy_of, pod_is_finished, set_condition
+from knarr.control.api import errors
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject, copy_of, pod_is_finished, set_condition
 
 FOREGROUND, ORPHAN = "foregroundDeletion", "orphan"
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"

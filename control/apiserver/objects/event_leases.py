@@ -7,7 +7,7 @@ import asyncio
 from collections import deque
 from dataclasses import dataclass
 
-from control.apiserver.store.storage import Storage
+from knarr.control.apiserver.store.storage import Storage
 
 TTL_S = 3600
 REUSE_S = 30.0

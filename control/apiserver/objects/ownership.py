@@ -19,20 +19,20 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
-from control.api import errors, meta
-from control.api.checks.field_errors import FieldErrors
-from control.api.codec import DecodeError
-from control.api.custom.normalization import normalize
-from control.api.defaults import set_defaults
-from control.api.fieldmanager import fieldsets, managedfields, structure
-from control.api.fieldmanager.comparison import Changes, compare
-from control.api.fieldmanager.fieldsets import SELF, Tree
-from control.api.fieldmanager.managedfields import UPDATE, Entry, Manager
-from control.api.kind import Kind, load
-from control.api.kinds import UnknownKind, by_kind, stored_kind
-from control.api.meta import ApiObject, ObjectT
-from control.api.validation.objectmeta import validate_managed_fields
-from control.apiserver.objects.type_errors import check_message
+from knarr.control.api import errors, meta
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.codec import DecodeError
+from knarr.control.api.custom.normalization import normalize
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.fieldmanager import fieldsets, managedfields, structure
+from knarr.control.api.fieldmanager.comparison import Changes, compare
+from knarr.control.api.fieldmanager.fieldsets import SELF, Tree
+from knarr.control.api.fieldmanager.managedfields import UPDATE, Entry, Manager
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.kinds import UnknownKind, by_kind, stored_kind
+from knarr.control.api.meta import ApiObject, ObjectT
+from knarr.control.api.validation.objectmeta import validate_managed_fields
+from knarr.control.apiserver.objects.type_errors import check_message
 
 UNOWNED_METADATA = (
     *("name", "namespace", "uid", "resourceVersion", "generation", "selfLink", "managedFields"),

@@ -3,15 +3,15 @@
 import re
 from collections.abc import Sequence
 
-from control.api.checks.field_errors import IMMUTABLE, go_quote
-from control.api.codec import DecodeError, from_json, to_json
-from control.api.errors import BadRequest, Cause, Details, Invalid, TooLarge, about, invalid, unknown_format
-from control.api.kind import Kind
-from control.api.meta import ApiObject, ObjectT
-from control.api.patching import patch
-from control.api.serialization.scalars import JSON
-from control.apiserver.objects.type_errors import kind_of, type_error_message
-from protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.control.api.checks.field_errors import IMMUTABLE, go_quote
+from knarr.control.api.codec import DecodeError, from_json, to_json
+from knarr.control.api.errors import BadRequest, Cause, Details, Invalid, TooLarge, about, invalid, unknown_format
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject, ObjectT
+from knarr.control.api.patching import patch
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.objects.type_errors import kind_of, type_error_message
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
 Unknown = list[tuple[str, str]]
 """Paths of unknown fields, each with a message."""

@@ -6,10 +6,10 @@ from functools import lru_cache
 from ipaddress import ip_network
 from typing import NamedTuple
 
-from control.api import errors
-from control.api.kinds import by_name
-from control.apiserver.store.cache import Cache, Cursor
-from protos.k8s.core_v1_pb2 import Node
+from knarr.control.api import errors
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.store.cache import Cache, Cursor
+from knarr.protos.k8s.core_v1_pb2 import Node
 
 NODES = by_name("nodes")
 

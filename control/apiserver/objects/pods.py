@@ -4,27 +4,27 @@ from dataclasses import replace
 from functools import cache
 from time import time
 
-from control.api import errors, meta
-from control.api.checks.field_errors import FieldErrors
-from control.api.cluster.events import scheduled
-from control.api.fieldmanager import managedfields
-from control.api.formats import selectors, times
-from control.api.kinds import by_name
-from control.api.validation.objectmeta import validate_annotations, validate_labels
-from control.apiserver.admission import plugins, strategy
-from control.apiserver.admission.admission import copy_topology_labels
-from control.apiserver.identity import LOCAL, User
-from control.apiserver.objects import ownership
-from control.apiserver.objects.concurrency import has_dynamic_admission
-from control.apiserver.objects.reader import select
-from control.apiserver.objects.registry import NOW, DeleteOptions, Registry
-from control.apiserver.objects.writes import WriteOptions
-from control.apiserver.requests.request import Request
-from control.apiserver.store.preconditions import NOTHING, Basis, Companion
-from control.apiserver.store.storage import Changed, Storage, Stored, key_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
-from protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.control.api import errors, meta
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.cluster.events import scheduled
+from knarr.control.api.fieldmanager import managedfields
+from knarr.control.api.formats import selectors, times
+from knarr.control.api.kinds import by_name
+from knarr.control.api.validation.objectmeta import validate_annotations, validate_labels
+from knarr.control.apiserver.admission import plugins, strategy
+from knarr.control.apiserver.admission.admission import copy_topology_labels
+from knarr.control.apiserver.identity import LOCAL, User
+from knarr.control.apiserver.objects import ownership
+from knarr.control.apiserver.objects.concurrency import has_dynamic_admission
+from knarr.control.apiserver.objects.reader import select
+from knarr.control.apiserver.objects.registry import NOW, DeleteOptions, Registry
+from knarr.control.apiserver.objects.writes import WriteOptions
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.preconditions import NOTHING, Basis, Companion
+from knarr.control.apiserver.store.storage import Changed, Storage, Stored, key_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
 PODS, BUDGETS, EVENTS = by_name("pods"), by_name("poddisruptionbudgets"), by_name("events")
 

@@ -11,28 +11,28 @@ from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Any
 
-from control.api import errors, selectable
-from control.api.checks import names
-from control.api.checks.field_errors import go_quote
-from control.api.formats import selectors
-from control.api.kind import STORED, Kind
-from control.api.kinds import MEASURED, REVIEWS
-from control.api.meta import ApiObject
-from control.apiserver.auth.revocation import check_caller
-from control.apiserver.objects import scale
-from control.apiserver.objects.component_status import component_statuses
-from control.apiserver.store.backends import ExtensionServers
-from control.apiserver.store.cache import Change, Cursor
-from control.apiserver.store.continue_tokens import LATEST, decode_token, encode_token
-from control.apiserver.store.conversion import has_webhook
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.journal import Journal
-from control.apiserver.store.storage import PAGE, Past, Storage, Stored, key_of, prefix_of
 from knarr.concurrency.offload import compute
-from protos.etcd.rpc_pb2 import StatusResponse
-from protos.k8s.autoscaling_v1_pb2 import Scale
-from protos.k8s.core_v1_pb2 import Node
-from protos.knarr.insight_pb2 import Span
+from knarr.control.api import errors, selectable
+from knarr.control.api.checks import names
+from knarr.control.api.checks.field_errors import go_quote
+from knarr.control.api.formats import selectors
+from knarr.control.api.kind import STORED, Kind
+from knarr.control.api.kinds import MEASURED, REVIEWS
+from knarr.control.api.meta import ApiObject
+from knarr.control.apiserver.auth.revocation import check_caller
+from knarr.control.apiserver.objects import scale
+from knarr.control.apiserver.objects.component_status import component_statuses
+from knarr.control.apiserver.store.backends import ExtensionServers
+from knarr.control.apiserver.store.cache import Change, Cursor
+from knarr.control.apiserver.store.continue_tokens import LATEST, decode_token, encode_token
+from knarr.control.apiserver.store.conversion import has_webhook
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.journal import Journal
+from knarr.control.apiserver.store.storage import PAGE, Past, Storage, Stored, key_of, prefix_of
+from knarr.protos.etcd.rpc_pb2 import StatusResponse
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.protos.k8s.core_v1_pb2 import Node
+from knarr.protos.knarr.insight_pb2 import Span
 
 TOKEN_S = 300.0
 """How long a list can be continued, in seconds. The store may keep its revision longer, but Kubernetes guarantees no

@@ -6,32 +6,32 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.api import errors, meta
-from control.api.formats import times
-from control.api.kind import Kind
-from control.api.kinds import by_kind
-from control.api.meta import ApiObject, ObjectT
-from control.api.serialization.scalars import JSON
-from control.apiserver.admission import strategy
-from control.apiserver.admission.webhooks import connect_request
-from control.apiserver.auth.authorization import authorize
-from control.apiserver.identity import LOCAL, User
-from control.apiserver.objects import apply, ownership, patching, scale
-from control.apiserver.objects.reader import Listing, Selection, require_scale
-from control.apiserver.objects.writer import NOW, WRITE_TRIES, DeleteOptions, Writer
-from control.apiserver.objects.writes import WriteOptions, resolve_namespace
-from control.apiserver.requests import audit
-from control.apiserver.requests.request import Attributes, Request
 from knarr.concurrency.offload import compute
 from knarr.concurrency.tasks import gather
-from protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.control.api import errors, meta
+from knarr.control.api.formats import times
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_kind
+from knarr.control.api.meta import ApiObject, ObjectT
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.admission import strategy
+from knarr.control.apiserver.admission.webhooks import connect_request
+from knarr.control.apiserver.auth.authorization import authorize
+from knarr.control.apiserver.identity import LOCAL, User
+from knarr.control.apiserver.objects import apply, ownership, patching, scale
+from knarr.control.apiserver.objects.reader import Listing, Selection, require_scale
+from knarr.control.apiserver.objects.writer import NOW, WRITE_TRIES, DeleteOptions, Writer
+from knarr.control.apiserver.objects.writes import WriteOptions, resolve_namespace
+from knarr.control.apiserver.requests import audit
+from knarr.control.apiserver.requests.request import Attributes, Request
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from control.apiserver.kubelets import Kubelet
-    from protos.k8s.core_v1_pb2 import Node
-    from raftstore.client import Client
+    from knarr.control.apiserver.kubelets import Kubelet
+    from knarr.protos.k8s.core_v1_pb2 import Node
+    from knarr.raftstore.client import Client
 
 DELETE_CONCURRENCY = 16
 """How many objects of a collection are deleted concurrently, so that the store can batch the disk writes."""

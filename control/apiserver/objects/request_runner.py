@@ -11,14 +11,14 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError as ProtobufError
 
-from control.api import errors
-from control.api.serialization.decode import DecodeError
-from control.api.serialization.scalars import TOO_DEEP
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.audit import run_with_seat, wait_for_seat
-from control.apiserver.requests.flow_control import Busy
-from control.client.watchdog import EventLoopBlocked, Steps
 from knarr.concurrency.offload import TooLong, limit
+from knarr.control.api import errors
+from knarr.control.api.serialization.decode import DecodeError
+from knarr.control.api.serialization.scalars import TOO_DEEP
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.audit import run_with_seat, wait_for_seat
+from knarr.control.apiserver.requests.flow_control import Busy
+from knarr.control.client.watchdog import EventLoopBlocked, Steps
 
 T = TypeVar("T")
 

@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from control.api.formats import selectors
-from control.api.kind import Kind
-from control.api.serialization.custom_objects import content_of, set_content
-from control.api.serialization.scalars import JSON
-from protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.control.api.formats import selectors
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.custom_objects import content_of, set_content
+from knarr.control.api.serialization.scalars import JSON
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 
 REPLICAS = ".spec.replicas"
 

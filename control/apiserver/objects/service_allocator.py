@@ -7,10 +7,10 @@ import ipaddress
 import random
 from collections.abc import Callable, Container, Iterator, Sequence
 
-from control.api.checks.field_errors import FieldErrors
-from control.api.errors import Cause, InternalError
-from control.api.validation.service import HEADLESS, NODE_PORTS, needs_health_port, validate_addresses
-from protos.k8s.core_v1_pb2 import Service, ServiceSpec
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.errors import Cause, InternalError
+from knarr.control.api.validation.service import HEADLESS, NODE_PORTS, needs_health_port, validate_addresses
+from knarr.protos.k8s.core_v1_pb2 import Service, ServiceSpec
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 

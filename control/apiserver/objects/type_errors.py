@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 
 from google.protobuf.descriptor import Descriptor
 
-from control.api.errors import BadRequest
-from control.api.formats import quantity
-from control.api.kind import MessageLike
-from control.api.meta import ApiObject, copy_of
-from control.api.serialization.encode import encode
-from control.api.serialization.fields import Field, fields_of
-from control.api.serialization.scalars import JSON
+from knarr.control.api.errors import BadRequest
+from knarr.control.api.formats import quantity
+from knarr.control.api.kind import MessageLike
+from knarr.control.api.meta import ApiObject, copy_of
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.control.api.serialization.scalars import JSON
 
 STEP = re.compile(r"\[((?:[^\]]|\](?![.\[]|$))*)\]|([^.\[]+)")
 """A member, or an item of a list or map, in a path such as ``spec.ports[0].name``."""

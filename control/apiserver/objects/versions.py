@@ -10,19 +10,19 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Any
 
-from control.api import errors
-from control.api.checks.field_errors import FieldErrors
-from control.api.kind import Kind, load
-from control.api.kinds import stored_kind
-from control.api.meta import ApiObject
-from control.api.serialization.decode import DecodeError
-from control.apiserver.identity import LOCAL, User
-from control.apiserver.objects.reader import Event, Listing, Selection, event_type, select
-from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.writer import NOW, DeleteOptions
-from control.apiserver.objects.writes import WriteOptions
-from control.apiserver.store.conversion import ConvertingStorage, has_webhook
-from control.apiserver.store.storage import key_of
+from knarr.control.api import errors
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.kinds import stored_kind
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.serialization.decode import DecodeError
+from knarr.control.apiserver.identity import LOCAL, User
+from knarr.control.apiserver.objects.reader import Event, Listing, Selection, event_type, select
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.writer import NOW, DeleteOptions
+from knarr.control.apiserver.objects.writes import WriteOptions
+from knarr.control.apiserver.store.conversion import ConvertingStorage, has_webhook
+from knarr.control.apiserver.store.storage import key_of
 
 
 class VersionedRegistry(Registry):

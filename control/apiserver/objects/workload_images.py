@@ -7,10 +7,10 @@ import asyncio
 from collections.abc import Collection
 from contextlib import suppress
 
-from control.api.meta import ApiObject
-from control.api.pods.images import images_of, workload_kinds
-from control.apiserver.store.feed import DEFINITIONS, Feed
 from knarr.concurrency.tasks import race
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.pods.images import images_of, workload_kinds
+from knarr.control.apiserver.store.feed import DEFINITIONS, Feed
 
 PAUSE_S, WAIT_S_MAX = 0.25, 20.0
 """The pause between two checks of a request while workloads keep changing, and how long the request waits."""

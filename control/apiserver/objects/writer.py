@@ -12,27 +12,28 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from control.api import errors, meta
-from control.api.fieldmanager import managedfields
-from control.api.formats import times
-from control.api.kind import ANSWERED, Kind, load
-from control.api.kinds import UnknownKind
-from control.api.meta import ApiObject, ObjectT
-from control.api.serialization.scalars import JSON
-from control.api.support.check import Finding
-from control.apiserver.admission import access_reviews, admission, plugins
-from control.apiserver.admission.chain import AdmissionChain, has_webhooks_or_policies
-from control.apiserver.admission.warnings import check_and_warn
-from control.apiserver.auth.issuer import Issuer
-from control.apiserver.identity import LOCAL, User
-from control.apiserver.objects import deletion, ownership
-from control.apiserver.objects.allocation import complete_pod
-from control.apiserver.objects.concurrency import Decisions, has_webhooks
-from control.apiserver.objects.event_leases import EventLeases
-from control.apiserver.objects.pod_cidrs import NODES, PodRanges
-from control.apiserver.objects.reader import FRESH_S, Reader, check_stored, check_subresource
-from control.apiserver.objects.service_allocator import Allocator
-from control.apiserver.objects.writes import (
+from knarr.concurrency.offload import compute
+from knarr.control.api import errors, meta
+from knarr.control.api.fieldmanager import managedfields
+from knarr.control.api.formats import times
+from knarr.control.api.kind import ANSWERED, Kind, load
+from knarr.control.api.kinds import UnknownKind
+from knarr.control.api.meta import ApiObject, ObjectT
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.api.support.check import Finding
+from knarr.control.apiserver.admission import access_reviews, admission, plugins
+from knarr.control.apiserver.admission.chain import AdmissionChain, has_webhooks_or_policies
+from knarr.control.apiserver.admission.warnings import check_and_warn
+from knarr.control.apiserver.auth.issuer import Issuer
+from knarr.control.apiserver.identity import LOCAL, User
+from knarr.control.apiserver.objects import deletion, ownership
+from knarr.control.apiserver.objects.allocation import complete_pod
+from knarr.control.apiserver.objects.concurrency import Decisions, has_webhooks
+from knarr.control.apiserver.objects.event_leases import EventLeases
+from knarr.control.apiserver.objects.pod_cidrs import NODES, PodRanges
+from knarr.control.apiserver.objects.reader import FRESH_S, Reader, check_stored, check_subresource
+from knarr.control.apiserver.objects.service_allocator import Allocator
+from knarr.control.apiserver.objects.writes import (
     Create,
     Update,
     UpdatePart,
@@ -40,14 +41,13 @@ from control.apiserver.objects.writes import (
     check_preconditions,
     resolve_namespace,
 )
-from control.apiserver.requests import audit
-from control.apiserver.requests.request import Request
-from control.apiserver.requests.write_pacing import WritePacer
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.journal import set_author
-from control.apiserver.store.preconditions import Basis, Outdated
-from control.apiserver.store.storage import Changed, KeyExists, ObjectTooLarge, Storage, Stored, key_of
-from knarr.concurrency.offload import compute
+from knarr.control.apiserver.requests import audit
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.requests.write_pacing import WritePacer
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.journal import set_author
+from knarr.control.apiserver.store.preconditions import Basis, Outdated
+from knarr.control.apiserver.store.storage import Changed, KeyExists, ObjectTooLarge, Storage, Stored, key_of
 
 NAME_TRIES, WRITE_TRIES = 8, 50
 UNSUPPORTED_QUEUE_MAX = 1000

@@ -9,22 +9,22 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from control.api import defaults, errors, meta
-from control.api.custom.normalization import normalize
-from control.api.fieldmanager import managedfields
-from control.api.fieldmanager.managedfields import UPDATE, Manager
-from control.api.formats import times
-from control.api.kind import Kind
-from control.api.meta import ApiObject
-from control.api.validation import validate_new, validate_part
-from control.apiserver.admission import strategy, warnings
-from control.apiserver.admission.chain import Steps
-from control.apiserver.identity import LOCAL, User
-from control.apiserver.objects import ownership
-from control.apiserver.objects.type_errors import check_written
-from control.apiserver.requests.request import Request
-from control.apiserver.store.preconditions import Basis
-from protos.k8s.batch_v1_pb2 import Job
+from knarr.control.api import defaults, errors, meta
+from knarr.control.api.custom.normalization import normalize
+from knarr.control.api.fieldmanager import managedfields
+from knarr.control.api.fieldmanager.managedfields import UPDATE, Manager
+from knarr.control.api.formats import times
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.validation import validate_new, validate_part
+from knarr.control.apiserver.admission import strategy, warnings
+from knarr.control.apiserver.admission.chain import Steps
+from knarr.control.apiserver.identity import LOCAL, User
+from knarr.control.apiserver.objects import ownership
+from knarr.control.apiserver.objects.type_errors import check_written
+from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.store.preconditions import Basis
+from knarr.protos.k8s.batch_v1_pb2 import Job
 
 
 @dataclass(frozen=True)

@@ -22,16 +22,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from google.protobuf.message import Message
 
-from control.api.codec import to_json
-from control.api.errors import ApiError
-from control.api.security import auditpolicy
-from control.api.serialization.encode import without_managed_fields
-from control.apiserver.requests.flow_control import Busy, Fairness, Seat
-from control.apiserver.requests.metrics import RequestMetrics
+from knarr.control.api.codec import to_json
+from knarr.control.api.errors import ApiError
+from knarr.control.api.security import auditpolicy
+from knarr.control.api.serialization.encode import without_managed_fields
+from knarr.control.apiserver.requests.flow_control import Busy, Fairness, Seat
+from knarr.control.apiserver.requests.metrics import RequestMetrics
 
 if TYPE_CHECKING:
-    from control.apiserver.identity import User
-    from control.apiserver.requests.request import Attributes
+    from knarr.control.apiserver.identity import User
+    from knarr.control.apiserver.requests.request import Attributes
 
 T = TypeVar("T")
 

@@ -7,8 +7,8 @@ Priority and Fairness", mandatory and suggested objects.
 
 from collections.abc import Iterator, Sequence
 
-from control.apiserver.identity import AUTHENTICATED, MASTERS
-from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+from knarr.control.apiserver.identity import AUTHENTICATED, MASTERS
+from knarr.protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 UNAUTHENTICATED = "system:unauthenticated"
 NODES, ACCOUNTS = "system:nodes", "system:serviceaccounts"

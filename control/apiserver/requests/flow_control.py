@@ -11,18 +11,18 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from control.api.errors import Details, TooManyRequests
-from control.api.kinds import by_name
-from control.apiserver.requests.fair_queuing import Full, Level
-from control.apiserver.requests.flow_matching import flow_of, matches, matches_path, sort_by_precedence
-from control.apiserver.requests.metrics import STREAMS
+from knarr.control.api.errors import Details, TooManyRequests
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.requests.fair_queuing import Full, Level
+from knarr.control.apiserver.requests.flow_matching import flow_of, matches, matches_path, sort_by_precedence
+from knarr.control.apiserver.requests.metrics import STREAMS
 from knarr.processes.metrics import Text
 
 if TYPE_CHECKING:
-    from control.apiserver.identity import User
-    from control.apiserver.requests.request import Attributes
-    from control.apiserver.store.feed import Feed
-    from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+    from knarr.control.apiserver.identity import User
+    from knarr.control.apiserver.requests.request import Attributes
+    from knarr.control.apiserver.store.feed import Feed
+    from knarr.protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 SCHEMAS, LEVELS = by_name("flowschemas"), by_name("prioritylevelconfigurations")
 SEATS = 100

@@ -3,11 +3,11 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+from knarr.protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 if TYPE_CHECKING:
-    from control.apiserver.identity import User
-    from control.apiserver.requests.request import Attributes
+    from knarr.control.apiserver.identity import User
+    from knarr.control.apiserver.requests.request import Attributes
 
 ACCOUNT = "system:serviceaccount:"
 

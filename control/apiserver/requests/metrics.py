@@ -3,13 +3,13 @@
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING
 
-from control.api.kind import STORED
-from control.api.kinds import by_name
-from control.apiserver.store.feed import Feed
+from knarr.control.api.kind import STORED
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.store.feed import Feed
 from knarr.processes.metrics import Histogram, Text
 
 if TYPE_CHECKING:
-    from control.apiserver.requests.request import Attributes
+    from knarr.control.apiserver.requests.request import Attributes
 
 VERBS = {
     "get": "GET",

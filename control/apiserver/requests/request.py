@@ -4,10 +4,10 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
-from control.api.formats.selectors import required_value
-from control.api.kind import Kind
-from control.api.serialization.scalars import JSON
-from control.apiserver.identity import User
+from knarr.control.api.formats.selectors import required_value
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.identity import User
 
 write_options: ContextVar[dict[str, JSON] | None] = ContextVar("write_options", default=None)
 """The ``fieldManager`` and ``fieldValidation`` in the query of the current request, which webhooks see."""

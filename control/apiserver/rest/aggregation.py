@@ -19,18 +19,18 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
-from control.api import errors, meta
-from control.api.codec import from_json
-from control.api.formats.selectors import required_value
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.apiserver.auth.authorization import authorize, authorize_path
-from control.apiserver.identity import MASTERS, User
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.request import Attributes
-from control.apiserver.rest import extension_discovery
-from control.apiserver.rest.proxy import AUTO_HEADERS, CONNECT_S, HOP_BY_HOP, forwardable_headers
-from control.apiserver.store.backends import (
+from knarr.control.api import errors, meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.formats.selectors import required_value
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.auth.authorization import authorize, authorize_path
+from knarr.control.apiserver.identity import MASTERS, User
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.apiserver.rest import extension_discovery
+from knarr.control.apiserver.rest.proxy import AUTO_HEADERS, CONNECT_S, HOP_BY_HOP, forwardable_headers
+from knarr.control.apiserver.store.backends import (
     SERVICE_LABEL,
     SERVICES,
     SLICES,
@@ -38,11 +38,11 @@ from control.apiserver.store.backends import (
     service_address,
     trust_candidates,
 )
-from control.apiserver.store.storage import key_of, prefix_of
-from control.client.http.messages import JSON, Reply
-from control.tunnel import Unreachable, tunnel, wants_upgrade
+from knarr.control.apiserver.store.storage import key_of, prefix_of
+from knarr.control.client.http.messages import JSON, Reply
+from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
+from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 from knarr.rpc.tls import TLS
-from protos.k8s.apiregistration_v1_pb2 import APIService
 
 if TYPE_CHECKING:
     from aiohttp.typedefs import LooseHeaders

@@ -5,15 +5,20 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from control.api import errors
-from control.api.codec import DecodeError, from_envelope, from_json, parse_json, to_json, yaml_documents
-from control.api.kind import Kind, MessageLike, MessageT
-from control.api.kinds import UnknownKind, by_kind
-from control.api.serialization.decode import TYPE
-from control.api.serialization.scalars import JSON
-from control.apiserver.objects.patching import strict_error, unknown_field_messages
-from control.apiserver.objects.type_errors import check_json, check_message, syntax_error_message, type_error_message
-from control.apiserver.rest.negotiation import PROTOBUF
+from knarr.control.api import errors
+from knarr.control.api.codec import DecodeError, from_envelope, from_json, parse_json, to_json, yaml_documents
+from knarr.control.api.kind import Kind, MessageLike, MessageT
+from knarr.control.api.kinds import UnknownKind, by_kind
+from knarr.control.api.serialization.decode import TYPE
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.objects.patching import strict_error, unknown_field_messages
+from knarr.control.apiserver.objects.type_errors import (
+    check_json,
+    check_message,
+    syntax_error_message,
+    type_error_message,
+)
+from knarr.control.apiserver.rest.negotiation import PROTOBUF
 
 PATCH_TYPES = {
     "application/json-patch+json": "json",

@@ -9,8 +9,8 @@ from typing import Any
 
 from aiohttp import web
 
-from control.api import errors
-from control.apiserver.rest.responses import error_response
+from knarr.control.api import errors
+from knarr.control.apiserver.rest.responses import error_response
 
 HEAD_S, BODY_S = 30.0, 60.0
 """Timeouts for receiving the head of a request and its body. The TLS handshake has the timeout of a head."""

@@ -5,9 +5,9 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from control.api.custom.definitions import priority
-from control.api.kind import STORED, Kind
-from control.api.kinds import Kinds, verbs_of
+from knarr.control.api.custom.definitions import priority
+from knarr.control.api.kind import STORED, Kind
+from knarr.control.api.kinds import Kinds, verbs_of
 
 ADDRESSES = [{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]
 

@@ -6,14 +6,14 @@ from typing import Any
 
 from aiohttp import web
 
-from control.api.kinds import Kinds
-from control.apiserver.auth import issuer
-from control.apiserver.objects.registry import Registry
-from control.apiserver.rest import discovery, openapi, responses, swagger
-from control.apiserver.rest.aggregation import Aggregator
-from control.apiserver.rest.json_cache import dumps
-from control.apiserver.rest.negotiation import JSON, NotAcceptable, wants_aggregated
-from control.apiserver.rpc.service import KUBERNETES
+from knarr.control.api.kinds import Kinds
+from knarr.control.apiserver.auth import issuer
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.rest import discovery, openapi, responses, swagger
+from knarr.control.apiserver.rest.aggregation import Aggregator
+from knarr.control.apiserver.rest.json_cache import dumps
+from knarr.control.apiserver.rest.negotiation import JSON, NotAcceptable, wants_aggregated
+from knarr.control.apiserver.rpc.service import KUBERNETES
 from knarr.installation.release import release
 from knarr.linux.architecture import architecture
 

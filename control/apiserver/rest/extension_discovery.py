@@ -6,8 +6,8 @@ An API service is called ``VERSION.GROUP``, and its resources are those of an AP
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from control.api.custom.definitions import priority
-from protos.k8s.apiregistration_v1_pb2 import APIService
+from knarr.control.api.custom.definitions import priority
+from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 
 Resources = Sequence[dict[str, Any]]
 

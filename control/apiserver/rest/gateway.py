@@ -9,29 +9,31 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from control.api import errors
-from control.api.custom.status import warnings_of
-from control.api.kind import ANSWERED, Kind
-from control.apiserver.admission.warnings import collect_warnings
-from control.apiserver.auth.authorization import authorize, authorize_path, resolve_impersonation
-from control.apiserver.auth.revocation import require_not_revoked
-from control.apiserver.identity import ANONYMOUS, LOCAL, User, user_of_der
-from control.apiserver.nodes.relay import NodeRelay
-from control.apiserver.objects import account_tokens, pods
-from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.request_runner import run_handler
-from control.apiserver.requests.request import Attributes, write_options
-from control.apiserver.rest import bodies, discovery_handler, health, insight, paths, responses
-from control.apiserver.rest.aggregation import Aggregator
-from control.apiserver.rest.connections import BODY_BYTES_MAX, body_of
-from control.apiserver.rest.discovery_handler import Documents
-from control.apiserver.rest.json_cache import JsonCache
-from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form, NotAcceptable, negotiate
-from control.apiserver.rest.options import check_timeout, delete_options, flag, is_dry_run, list_options
-from control.apiserver.rest.paths import Target
-from control.apiserver.rest.port_forward import forward_ports
-from control.apiserver.rest.proxy import Proxy
-from control.apiserver.rest.requests import (
+from knarr.concurrency.offload import compute
+from knarr.concurrency.tasks import cancel_and_wait
+from knarr.control.api import errors
+from knarr.control.api.custom.status import warnings_of
+from knarr.control.api.kind import ANSWERED, Kind
+from knarr.control.apiserver.admission.warnings import collect_warnings
+from knarr.control.apiserver.auth.authorization import authorize, authorize_path, resolve_impersonation
+from knarr.control.apiserver.auth.revocation import require_not_revoked
+from knarr.control.apiserver.identity import ANONYMOUS, LOCAL, User, user_of_der
+from knarr.control.apiserver.nodes.relay import NodeRelay
+from knarr.control.apiserver.objects import account_tokens, pods
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.request_runner import run_handler
+from knarr.control.apiserver.requests.request import Attributes, write_options
+from knarr.control.apiserver.rest import bodies, discovery_handler, health, insight, paths, responses
+from knarr.control.apiserver.rest.aggregation import Aggregator
+from knarr.control.apiserver.rest.connections import BODY_BYTES_MAX, body_of
+from knarr.control.apiserver.rest.discovery_handler import Documents
+from knarr.control.apiserver.rest.json_cache import JsonCache
+from knarr.control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form, NotAcceptable, negotiate
+from knarr.control.apiserver.rest.options import check_timeout, delete_options, flag, is_dry_run, list_options
+from knarr.control.apiserver.rest.paths import Target
+from knarr.control.apiserver.rest.port_forward import forward_ports
+from knarr.control.apiserver.rest.proxy import Proxy
+from knarr.control.apiserver.rest.requests import (
     check_name,
     container_ref,
     log_request,
@@ -42,23 +44,26 @@ from control.apiserver.rest.requests import (
     selection,
     stream_options,
 )
-from control.apiserver.rest.spdy import tunnel_to_kubelet, wants_spdy
-from control.apiserver.rest.streams import stream_channels, stream_log
-from control.apiserver.rest.verb_rules import CREATED_BY_PUT, RETURNED_WHEN_GONE, check_unversioned, requires_version
-from control.apiserver.rest.watch import Renderer, stream_events
-from control.apiserver.rest.websocket import token_of
-from control.apiserver.store.feed import DEFINITIONS
-from control.apiserver.store.journal import trace_id, trace_of
-from knarr.concurrency.offload import compute
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.control.apiserver.rest.spdy import tunnel_to_kubelet, wants_spdy
+from knarr.control.apiserver.rest.streams import stream_channels, stream_log
+from knarr.control.apiserver.rest.verb_rules import (
+    CREATED_BY_PUT,
+    RETURNED_WHEN_GONE,
+    check_unversioned,
+    requires_version,
+)
+from knarr.control.apiserver.rest.watch import Renderer, stream_events
+from knarr.control.apiserver.rest.websocket import token_of
+from knarr.control.apiserver.store.feed import DEFINITIONS
+from knarr.control.apiserver.store.journal import trace_id, trace_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
+from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.protos.knarr import stream_pb2 as stream
+from knarr.raftstore.client import errors as etcd_errors
 from knarr.rpc.metrics_server import TEXT_FORMAT
 from knarr.rpc.tls import TLS
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
-from protos.k8s.authentication_v1_pb2 import TokenRequest
-from protos.k8s.autoscaling_v1_pb2 import Scale
-from protos.knarr import stream_pb2 as stream
-from raftstore.client import errors as etcd_errors
 
 if TYPE_CHECKING:
     from aiohttp.typedefs import Middleware

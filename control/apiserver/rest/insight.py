@@ -12,13 +12,13 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 from google.protobuf.message import Message
 
-from control.api import errors
-from control.api.codec import to_json
-from control.apiserver.diagnostics import insight
-from control.apiserver.identity import User
-from control.apiserver.objects.registry import Registry
-from control.apiserver.rest import responses
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import errors
+from knarr.control.api.codec import to_json
+from knarr.control.apiserver.diagnostics import insight
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.rest import responses
+from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
     from google._upb._message import FieldDescriptor as NativeFieldDescriptor

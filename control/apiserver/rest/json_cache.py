@@ -9,11 +9,11 @@ import json
 import time
 from typing import TYPE_CHECKING, Any
 
-from control.api.kinds import type_name
-from control.api.serialization.encode import encode
+from knarr.control.api.kinds import type_name
+from knarr.control.api.serialization.encode import encode
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 BYTES_MAX = 32 << 20
 """The maximum size of the cache."""

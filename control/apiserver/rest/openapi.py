@@ -8,11 +8,11 @@ import json
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from control.api.kind import Kind
-from control.api.kinds import Kinds
-from control.api.openapi import GVK, REFERENCE, gvk_of, name_of, schemas_of
-from control.apiserver.rest.discovery import groups, kinds_in
-from control.apiserver.rest.paths import path_of
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import Kinds
+from knarr.control.api.openapi import GVK, REFERENCE, gvk_of, name_of, schemas_of
+from knarr.control.apiserver.rest.discovery import groups, kinds_in
+from knarr.control.apiserver.rest.paths import path_of
 
 PARAMETERS = ("dryRun", "fieldManager", "fieldValidation")
 """The parameters of a write that clients look for."""

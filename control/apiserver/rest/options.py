@@ -5,15 +5,15 @@ from dataclasses import dataclass
 
 from multidict import MultiMapping
 
-from control.api import errors
-from control.api.checks.field_errors import FieldErrors
-from control.api.formats.selectors import number
-from control.api.groups.group import Group
-from control.api.serialization.encode import encode
-from control.api.validation.objectmeta import validate_field_manager
-from control.apiserver.objects.registry import DeleteOptions
+from knarr.control.api import errors
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.formats.selectors import number
+from knarr.control.api.groups.group import Group
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.validation.objectmeta import validate_field_manager
+from knarr.control.apiserver.objects.registry import DeleteOptions
 from knarr.formats.units import parse_duration
-from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
+from knarr.protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 
 VALIDATIONS = ("", "Ignore", "Strict", "Warn")
 MATCHES = ("Exact", "NotOlderThan", "")

@@ -7,8 +7,8 @@ Only the subresource ``proxy`` has a path of its own behind it. ``watch/`` after
 
 from dataclasses import dataclass, replace
 
-from control.api.kind import Kind
-from control.api.kinds import Kinds, by_name
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import Kinds, by_name
 
 NAMESPACES = by_name("namespaces")
 PROXY = "proxy"

@@ -9,13 +9,13 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from control.api import errors
-from control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
+from knarr.control.api import errors
+from knarr.control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
+from knarr.protos.knarr import stream_pb2 as stream
 from knarr.streams.channels import PROTOCOLS, V4, V5
 from knarr.streams.forwarding import ChannelForwarder, Receive, Send
 from knarr.streams.spdy.forwarding import TUNNEL, SpdyForwarder
 from knarr.streams.spdy.link import MessageStream, SpdyLink
-from protos.knarr import stream_pb2 as stream
 
 PORTS_MAX = 127
 """A channel's number is one byte, and each port takes two channels."""

@@ -12,15 +12,15 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
-from control.api import errors
-from control.api.kinds import by_name
-from control.apiserver.nodes.relay import ADDRESS_TYPES, NodeRelay
-from control.apiserver.objects.registry import Registry
-from control.apiserver.rest import link_rewriting
-from control.apiserver.rest.paths import Target
-from control.apiserver.store.backends import SERVICES, ready_endpoint
-from control.tunnel import Unreachable, tunnel, wants_upgrade
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import errors
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.nodes.relay import ADDRESS_TYPES, NodeRelay
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.rest import link_rewriting
+from knarr.control.apiserver.rest.paths import Target
+from knarr.control.apiserver.store.backends import SERVICES, ready_endpoint
+from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
+from knarr.protos.k8s import core_v1_pb2 as core
 
 PODS, NODES = by_name("pods"), by_name("nodes")
 HOP_BY_HOP = frozenset(

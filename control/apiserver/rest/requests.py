@@ -5,26 +5,26 @@ from typing import Any
 
 from aiohttp import web
 
-from control.api import errors
-from control.api.codec import DecodeError, from_envelope, from_json
-from control.api.formats.times import parse_rfc3339
-from control.api.kind import Kind
-from control.api.meta import ApiObject
-from control.api.serialization.decode import TYPE
-from control.api.serialization.scalars import JSON
-from control.apiserver.admission import warnings
-from control.apiserver.objects.deletion import ORPHAN_BY_DEFAULT, ORPHANING_KINDS
-from control.apiserver.objects.reader import Selection, select
-from control.apiserver.objects.registry import DeleteOptions
-from control.apiserver.objects.type_errors import syntax_error_message, type_error_message
-from control.apiserver.rest import bodies
-from control.apiserver.rest.connections import body_of
-from control.apiserver.rest.negotiation import PROTOBUF
-from control.apiserver.rest.options import delete_options, flag, int_parameter, queried_delete_options
-from control.apiserver.rest.paths import Target
 from knarr.concurrency.offload import compute
-from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
-from protos.knarr import stream_pb2 as stream
+from knarr.control.api import errors
+from knarr.control.api.codec import DecodeError, from_envelope, from_json
+from knarr.control.api.formats.times import parse_rfc3339
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.serialization.decode import TYPE
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.admission import warnings
+from knarr.control.apiserver.objects.deletion import ORPHAN_BY_DEFAULT, ORPHANING_KINDS
+from knarr.control.apiserver.objects.reader import Selection, select
+from knarr.control.apiserver.objects.registry import DeleteOptions
+from knarr.control.apiserver.objects.type_errors import syntax_error_message, type_error_message
+from knarr.control.apiserver.rest import bodies
+from knarr.control.apiserver.rest.connections import body_of
+from knarr.control.apiserver.rest.negotiation import PROTOBUF
+from knarr.control.apiserver.rest.options import delete_options, flag, int_parameter, queried_delete_options
+from knarr.control.apiserver.rest.paths import Target
+from knarr.protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
+from knarr.protos.knarr import stream_pb2 as stream
 
 
 async def selection(request: web.Request, target: Target) -> Selection:

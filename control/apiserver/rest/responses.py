@@ -8,18 +8,18 @@ from typing import Any, TypeVar
 
 from aiohttp import web
 
-from control.api import errors
-from control.api.codec import to_envelope, to_json, to_yaml
-from control.api.kind import Kind
-from control.api.meta import ApiObject
-from control.api.serialization.encode import encode
-from control.api.status import to_status
-from control.apiserver.objects.reader import Listing
-from control.apiserver.rest.json_cache import STORED, JsonCache, dumps
-from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form
-from control.apiserver.rest.tables import partial, row_of, table
 from knarr.concurrency.offload import compute
-from protos.k8s.meta_v1_pb2 import Status
+from knarr.control.api import errors
+from knarr.control.api.codec import to_envelope, to_json, to_yaml
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.status import to_status
+from knarr.control.apiserver.objects.reader import Listing
+from knarr.control.apiserver.rest.json_cache import STORED, JsonCache, dumps
+from knarr.control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form
+from knarr.control.apiserver.rest.tables import partial, row_of, table
+from knarr.protos.k8s.meta_v1_pb2 import Status
 
 NO_CACHE = {"Cache-Control": "no-cache, private"}
 PLAIN = Form()

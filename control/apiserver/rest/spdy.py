@@ -4,11 +4,11 @@ from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
-from control.api import errors
-from control.apiserver.kubelets import EXEC_NAMES
-from control.apiserver.nodes.relay import NodeRelay, container_of
-from control.apiserver.rest.paths import Target
-from control.tunnel import Unreachable, tunnel
+from knarr.control.api import errors
+from knarr.control.apiserver.kubelets import EXEC_NAMES
+from knarr.control.apiserver.nodes.relay import NodeRelay, container_of
+from knarr.control.apiserver.rest.paths import Target
+from knarr.control.tunnel import Unreachable, tunnel
 
 
 def wants_spdy(request: web.Request) -> bool:

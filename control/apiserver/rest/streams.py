@@ -8,16 +8,16 @@ from typing import Any
 
 from aiohttp import web
 
-from control.api import errors
-from control.apiserver.rest.responses import status_json
-from control.apiserver.rest.websocket import accept, accept_lossless
-from control.relay import Relay
-from control.tunnel import HijackedResponse
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.control.api import errors
+from knarr.control.apiserver.rest.responses import status_json
+from knarr.control.apiserver.rest.websocket import accept, accept_lossless
+from knarr.control.relay import Relay
+from knarr.control.tunnel import HijackedResponse
+from knarr.protos.knarr import stream_pb2 as stream
 from knarr.streams import status
 from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1, WebSocketChannels
 from knarr.streams.resize import SizeReader
-from protos.knarr import stream_pb2 as stream
 
 BASE64 = "base64.binary.k8s.io"
 """The protocol of browsers that cannot read binary messages of a log."""

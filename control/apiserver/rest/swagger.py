@@ -11,14 +11,14 @@ from collections.abc import Iterable, Mapping
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.api.groups import SERVED
-from control.api.kind import Kind
-from control.api.kinds import Kinds
-from control.api.openapi import GVK, REFERENCE, gvk_of, name_of, schemas_of
-from control.apiserver.rest.negotiation import ANY, JSON, parse_accept
-from control.apiserver.rest.openapi import PARAMETERS
-from control.apiserver.rest.paths import path_of
-from protos.k8s import openapi_v2_pb2 as pb
+from knarr.control.api.groups import SERVED
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import Kinds
+from knarr.control.api.openapi import GVK, REFERENCE, gvk_of, name_of, schemas_of
+from knarr.control.apiserver.rest.negotiation import ANY, JSON, parse_accept
+from knarr.control.apiserver.rest.openapi import PARAMETERS
+from knarr.control.apiserver.rest.paths import path_of
+from knarr.protos.k8s import openapi_v2_pb2 as pb
 
 if TYPE_CHECKING:
     from google.protobuf.internal.containers import RepeatedCompositeFieldContainer

@@ -3,15 +3,15 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.codec import to_json
-from control.api.kind import Kind
-from control.api.printers import printer_of
-from control.api.printers.custom import cells_of, columns_of
-from control.api.serialization.encode import encode
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceColumnDefinition
+from knarr.control.api.codec import to_json
+from knarr.control.api.kind import Kind
+from knarr.control.api.printers import printer_of
+from knarr.control.api.printers.custom import cells_of, columns_of
+from knarr.control.api.serialization.encode import encode
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceColumnDefinition
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 META = {"apiVersion": "meta.k8s.io/v1"}
 

@@ -1,8 +1,8 @@
 """The rules of POST, PUT and DELETE that only the REST API has. Source: the storage of each kind in Kubernetes."""
 
-from control.api.errors import InternalError
-from control.api.kind import Kind
-from control.api.meta import ApiObject
+from knarr.control.api.errors import InternalError
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject
 
 RETURNED_WHEN_GONE = {
     *("Pod", "PodTemplate", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota", "Service", "ServiceAccount"),

@@ -12,17 +12,17 @@ from typing import Any
 
 from aiohttp import web
 
-from control.api import errors
-from control.api.kind import Kind
-from control.api.serialization.encode import to_json
-from control.apiserver.objects.reader import Event
-from control.apiserver.rest.json_cache import STORED, dumps
-from control.apiserver.rest.negotiation import JSON, Form
-from control.apiserver.rest.responses import status_json
-from control.apiserver.rest.tables import partial, table
-from control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
 from knarr.concurrency.offload import compute
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.control.api import errors
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.apiserver.objects.reader import Event
+from knarr.control.apiserver.rest.json_cache import STORED, dumps
+from knarr.control.apiserver.rest.negotiation import JSON, Form
+from knarr.control.apiserver.rest.responses import status_json
+from knarr.control.apiserver.rest.tables import partial, table
+from knarr.control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
 
 LIMIT_S_MIN, LIMIT_S_MAX = 1800.0, 3600.0
 INITIAL_END = {"k8s.io/initial-events-end": "true"}

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 
 from aiohttp import WSMsgType, web
 
-from control.api import errors
-from control.tunnel import hijack, wants_upgrade
+from knarr.control.api import errors
+from knarr.control.tunnel import hijack, wants_upgrade
 from knarr.streams import bearer
 from knarr.streams.websocket.connection import WebSocket
 from knarr.streams.websocket.handshake import accept_headers

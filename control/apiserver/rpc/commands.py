@@ -13,26 +13,26 @@ from typing import TYPE_CHECKING, Any
 
 from grpc.aio import ServicerContext as Call
 
-from control.api import errors
-from control.api.describers import common
-from control.api.kind import Kind
-from control.api.kinds import by_class
-from control.api.serialization.encode import to_json, without_managed_fields
-from control.apiserver.objects.reader import select
-from control.apiserver.objects.registry import Registry
-from control.apiserver.rpc.decorators import stream_handler, unary_handler
-from control.apiserver.rpc.tables import kinds_named
-from control.commands.listing import list_all
-from control.commands.messages import FORCE_WARNING, format_api_error, format_deleted, format_name
-from control.commands.output import json_text, list_of, to_yaml
 from knarr.concurrency.offload import compute
-from protos.k8s.meta_v1_pb2 import ObjectMeta
-from protos.knarr import answers_pb2 as pb
-from protos.knarr.cluster_pb2_grpc import ClusterServicer
+from knarr.control.api import errors
+from knarr.control.api.describers import common
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_class
+from knarr.control.api.serialization.encode import to_json, without_managed_fields
+from knarr.control.apiserver.objects.reader import select
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.rpc.decorators import stream_handler, unary_handler
+from knarr.control.apiserver.rpc.tables import kinds_named
+from knarr.control.commands.listing import list_all
+from knarr.control.commands.messages import FORCE_WARNING, format_api_error, format_deleted, format_name
+from knarr.control.commands.output import json_text, list_of, to_yaml
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.protos.knarr import answers_pb2 as pb
+from knarr.protos.knarr.cluster_pb2_grpc import ClusterServicer
 
 if TYPE_CHECKING:
-    from control.api.serialization.documents import Manifest
-    from control.client import Client
+    from knarr.control.api.serialization.documents import Manifest
+    from knarr.control.client import Client
 
 OBJECTS_MAX = 200
 """The maximum number of objects that the server formats, since other requests wait in the meantime."""
@@ -57,7 +57,7 @@ class CommandServicer(ClusterServicer):
     @unary_handler
     async def Describe(self, request: pb.DescribeRequest, context: Call) -> pb.DescribeResponse:
         """Describe objects, with events if there is only one."""
-        from control.commands.describe import describe_object
+        from knarr.control.commands.describe import describe_object
 
         warnings = _Warnings()
         client = _client(self, context, warnings)
@@ -76,7 +76,7 @@ class CommandServicer(ClusterServicer):
     @stream_handler
     async def Apply(self, request: pb.ApplyRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
         """Create or update objects from manifests."""
-        from control.commands.apply import CLIENT_SIDE_MANAGER, apply_one
+        from knarr.control.commands.apply import CLIENT_SIDE_MANAGER, apply_one
 
         warnings = _Warnings()
         client = _client(self, context, warnings, CLIENT_SIDE_MANAGER)
@@ -149,7 +149,7 @@ class _Warnings:
 
 def _client(service: CommandServicer, context: Call, warnings: _Warnings, field_manager: str = "") -> "Client":
     """A client with the caller's permissions."""
-    from control.client import Client
+    from knarr.control.client import Client
 
     return Client("", service=_LoopbackStub(service, context), warn=warnings.add, field_manager=field_manager)
 
@@ -195,8 +195,8 @@ def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: boo
 
 def _parse_manifests(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "Manifest"]]:
     """The objects in manifests, each in its namespace. Raises BadRequest, also for kinds that only ctl can handle."""
-    from control.api.codec import DecodeError
-    from control.api.serialization.documents import parse_manifests
+    from knarr.control.api.codec import DecodeError
+    from knarr.control.api.serialization.documents import parse_manifests
 
     try:
         manifests = [manifest for text in request.manifests for manifest in parse_manifests(text)]

@@ -9,12 +9,12 @@ from urllib.parse import unquote
 import grpc
 from google.protobuf.message import Message
 
-from control.api import errors
-from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.request_runner import run_handler, run_stream_handler
-from control.apiserver.requests.audit import Entry
-from control.apiserver.rpc.grpc_errors import abort
-from control.apiserver.store.journal import trace_id, trace_of
+from knarr.control.api import errors
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.request_runner import run_handler, run_stream_handler
+from knarr.control.apiserver.requests.audit import Entry
+from knarr.control.apiserver.rpc.grpc_errors import abort
+from knarr.control.apiserver.store.journal import trace_id, trace_of
 
 SERVICE = "knarr.cluster.v1.Cluster"
 WRITES = frozenset(("Create", "Update", "Patch", "Delete", "DeleteCollection", "Bind", "Evict", "CreateToken"))

@@ -7,8 +7,8 @@ import grpc
 from google.protobuf.any_pb2 import Any as AnyMessage
 from google.rpc.status_pb2 import Status as RpcStatus
 
-from control.api import errors
-from control.api.status import to_status
+from knarr.control.api import errors
+from knarr.control.api.status import to_status
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -14,42 +14,42 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 from google.protobuf.message import DecodeError as ProtobufError
 from google.protobuf.message import Message
 
-from control.api import errors
-from control.api.admission.warnings import deprecations
-from control.api.custom.definitions import is_named
-from control.api.kind import Kind
-from control.api.kinds import UnknownKind, by_name
-from control.api.serialization.scalars import JSON
-from control.apiserver.admission.warnings import collect_warnings
-from control.apiserver.auth.authorization import authorize, resolve_impersonation
-from control.apiserver.auth.revocation import require_not_revoked
-from control.apiserver.diagnostics import insight
-from control.apiserver.identity import User, user_of
-from control.apiserver.nodes.relay import NodeRelay
-from control.apiserver.objects import account_tokens, pods
-from control.apiserver.objects.apply import require_manager
-from control.apiserver.objects.reader import Event, Listing, select
-from control.apiserver.objects.registry import DeleteOptions, Registry
-from control.apiserver.objects.workload_images import wait_for_change, workload_images
-from control.apiserver.requests.request import Attributes
-from control.apiserver.rpc import tables
-from control.apiserver.rpc.commands import CommandServicer
-from control.apiserver.rpc.decorators import stream_handler, unary_handler
-from control.apiserver.store.cache import pack
-from control.apiserver.store.feed import DEFINITIONS
-from control.apiserver.ui.server import WebUI
-from control.client.http.discovery import resources_in
 from knarr.concurrency.offload import compute
+from knarr.control.api import errors
+from knarr.control.api.admission.warnings import deprecations
+from knarr.control.api.custom.definitions import is_named
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import UnknownKind, by_name
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.admission.warnings import collect_warnings
+from knarr.control.apiserver.auth.authorization import authorize, resolve_impersonation
+from knarr.control.apiserver.auth.revocation import require_not_revoked
+from knarr.control.apiserver.diagnostics import insight
+from knarr.control.apiserver.identity import User, user_of
+from knarr.control.apiserver.nodes.relay import NodeRelay
+from knarr.control.apiserver.objects import account_tokens, pods
+from knarr.control.apiserver.objects.apply import require_manager
+from knarr.control.apiserver.objects.reader import Event, Listing, select
+from knarr.control.apiserver.objects.registry import DeleteOptions, Registry
+from knarr.control.apiserver.objects.workload_images import wait_for_change, workload_images
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.apiserver.rpc import tables
+from knarr.control.apiserver.rpc.commands import CommandServicer
+from knarr.control.apiserver.rpc.decorators import stream_handler, unary_handler
+from knarr.control.apiserver.store.cache import pack
+from knarr.control.apiserver.store.feed import DEFINITIONS
+from knarr.control.apiserver.ui.server import WebUI
+from knarr.control.client.http.discovery import resources_in
 from knarr.installation.portable import boot_id
 from knarr.installation.release import KUBERNETES_MINOR, VERSION
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.protos.knarr import cluster_pb2 as pb
+from knarr.protos.knarr import insight_pb2 as insight_pb
+from knarr.protos.knarr import stream_pb2 as stream
+from knarr.protos.knarr.tables_pb2 import Table, TablesRequest, TablesResponse
 from knarr.rpc.http2.call import keeps_requests
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from protos.k8s.authentication_v1_pb2 import TokenRequest
-from protos.k8s.autoscaling_v1_pb2 import Scale
-from protos.knarr import cluster_pb2 as pb
-from protos.knarr import insight_pb2 as insight_pb
-from protos.knarr import stream_pb2 as stream
-from protos.knarr.tables_pb2 import Table, TablesRequest, TablesResponse
 
 log = logging.getLogger(__name__)
 

@@ -8,14 +8,14 @@ If the store is an external etcd cluster, the response has no member ID.
 
 import grpc
 
-from control.api import errors
-from control.apiserver.auth.revocation import require_not_revoked
-from control.apiserver.identity import user_of
-from control.apiserver.objects.reader import Reader
-from control.apiserver.rpc.grpc_errors import abort
+from knarr.control.api import errors
+from knarr.control.apiserver.auth.revocation import require_not_revoked
+from knarr.control.apiserver.identity import user_of
+from knarr.control.apiserver.objects.reader import Reader
+from knarr.control.apiserver.rpc.grpc_errors import abort
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd.rpc_pb2_grpc import MaintenanceServicer
 from knarr.rpc.serving import unimplemented
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd.rpc_pb2_grpc import MaintenanceServicer
 
 
 @unimplemented

@@ -5,18 +5,18 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Any
 
-from control.api import errors
-from control.api.admission.warnings import deprecations
-from control.api.kind import Kind
-from control.api.kinds import UnknownKind
-from control.api.printers.columns import Columns
-from control.apiserver.auth.authorization import authorize
-from control.apiserver.identity import User
-from control.apiserver.objects.reader import select
-from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.request import Attributes
 from knarr.concurrency.offload import compute
-from protos.knarr import tables_pb2 as pb
+from knarr.control.api import errors
+from knarr.control.api.admission.warnings import deprecations
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import UnknownKind
+from knarr.control.api.printers.columns import Columns
+from knarr.control.apiserver.auth.authorization import authorize
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.objects.reader import select
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.protos.knarr import tables_pb2 as pb
 
 STEP = 50
 """How many rows are rendered before yielding to other requests."""

@@ -9,12 +9,12 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, Protocol
 
-from control.api import errors
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.apiserver.identity import User
-from control.apiserver.store.feed import Feed
-from control.apiserver.store.storage import key_of, prefix_of
+from knarr.control.api import errors
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.apiserver.store.storage import key_of, prefix_of
 from knarr.rpc.tls import default_context
 
 SERVICES, SLICES = by_name("services"), by_name("endpointslices")

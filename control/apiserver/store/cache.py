@@ -18,11 +18,11 @@ from typing import Any
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from control.api.errors import Expired
-from control.api.kind import MessageLike
-from control.api.meta import ApiObject, copy_of
-from control.apiserver.store.storage import Stored
-from protos.k8s.core_v1_pb2 import Event, Pod
+from knarr.control.api.errors import Expired
+from knarr.control.api.kind import MessageLike
+from knarr.control.api.meta import ApiObject, copy_of
+from knarr.control.apiserver.store.storage import Stored
+from knarr.protos.k8s.core_v1_pb2 import Event, Pod
 
 RING = 2048
 """The minimum number of changes of a kind that are kept for watchers to catch up; one per object if that is more. A

@@ -9,10 +9,10 @@ import asyncio
 import logging
 from dataclasses import dataclass
 
-from control.apiserver.store.journal import Journal
-from control.apiserver.store.storage import COMPACTION_KEY as KEY
-from raftstore.client import Client, compare_version, op_put, op_range
-from raftstore.client import errors as etcd_errors
+from knarr.control.apiserver.store.journal import Journal
+from knarr.control.apiserver.store.storage import COMPACTION_KEY as KEY
+from knarr.raftstore.client import Client, compare_version, op_put, op_range
+from knarr.raftstore.client import errors as etcd_errors
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ import binascii
 import json
 import re
 
-from control.api.errors import BadRequest
+from knarr.control.api.errors import BadRequest
 
 VERSION = "meta.k8s.io/v1"
 LATEST = -1

@@ -9,18 +9,18 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from control.api import errors
-from control.api.codec import DecodeError, from_json
-from control.api.custom.conversion import build_review, document, parse_response, version_of
-from control.api.custom.normalization import normalize
-from control.api.kind import Kind
-from control.api.meta import ApiObject
-from control.apiserver.store.encryption import Encryptor
-from control.apiserver.store.preconditions import NOTHING, Basis
-from control.apiserver.store.storage import Changed, KeyPage, Past, Storage, Stored
-from control.apiserver.store.webhook_client import WebhookClient
 from knarr.concurrency.offload import compute
-from raftstore.client import Client
+from knarr.control.api import errors
+from knarr.control.api.codec import DecodeError, from_json
+from knarr.control.api.custom.conversion import build_review, document, parse_response, version_of
+from knarr.control.api.custom.normalization import normalize
+from knarr.control.api.kind import Kind
+from knarr.control.api.meta import ApiObject
+from knarr.control.apiserver.store.encryption import Encryptor
+from knarr.control.apiserver.store.preconditions import NOTHING, Basis
+from knarr.control.apiserver.store.storage import Changed, KeyPage, Past, Storage, Stored
+from knarr.control.apiserver.store.webhook_client import WebhookClient
+from knarr.raftstore.client import Client
 
 TIMEOUT_S = 30
 

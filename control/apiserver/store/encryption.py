@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.ciphers.algorithms import AES
 from cryptography.hazmat.primitives.ciphers.modes import CBC
 from cryptography.hazmat.primitives.padding import PKCS7
 
-from control.api.codec import DecodeError, yaml_documents
-from control.api.kind import Kind
+from knarr.control.api.codec import DecodeError, yaml_documents
+from knarr.control.api.kind import Kind
 
 PREFIX = b"k8s:enc:"
 BLOCK_BYTES, NONCE_BYTES = 16, 12

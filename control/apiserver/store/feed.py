@@ -13,19 +13,19 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from itertools import groupby
 
-from control.api.codec import DecodeError
-from control.api.custom.definitions import kinds_of
-from control.api.errors import ApiError, NotFound, Unavailable
-from control.api.kind import Kind
-from control.api.kinds import KINDS, Kinds, by_name
-from control.apiserver.store.cache import Cache
-from control.apiserver.store.encryption import Encryptor
-from control.apiserver.store.node_graph import PODS, NodeGraph
-from control.apiserver.store.storage import NO_ENCRYPTION, PAGE, ROOT, Stored, decode
 from knarr.concurrency.offload import compute
-from protos.etcd import kv_pb2, rpc_pb2
-from raftstore.client import Client, prefix_end
-from raftstore.client import errors as etcd_errors
+from knarr.control.api.codec import DecodeError
+from knarr.control.api.custom.definitions import kinds_of
+from knarr.control.api.errors import ApiError, NotFound, Unavailable
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import KINDS, Kinds, by_name
+from knarr.control.apiserver.store.cache import Cache
+from knarr.control.apiserver.store.encryption import Encryptor
+from knarr.control.apiserver.store.node_graph import PODS, NodeGraph
+from knarr.control.apiserver.store.storage import NO_ENCRYPTION, PAGE, ROOT, Stored, decode
+from knarr.protos.etcd import kv_pb2, rpc_pb2
+from knarr.raftstore.client import Client, prefix_end
+from knarr.raftstore.client import errors as etcd_errors
 
 log = logging.getLogger(__name__)
 

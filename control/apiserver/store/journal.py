@@ -21,10 +21,10 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import NamedTuple
 
-from control.api.kind import Kind
-from control.apiserver.identity import LOCAL, User
-from raftstore.client import Client, prefix_end
-from raftstore.client import errors as etcd_errors
+from knarr.control.api.kind import Kind
+from knarr.control.apiserver.identity import LOCAL, User
+from knarr.raftstore.client import Client, prefix_end
+from knarr.raftstore.client import errors as etcd_errors
 
 log = logging.getLogger(__name__)
 

@@ -3,12 +3,12 @@
 import threading
 from collections import defaultdict
 
-from control.api import errors
-from control.api.kinds import by_name
-from control.api.pods import references
-from control.api.pods.references import Reference
-from control.api.pods.staticpods import is_mirror
-from control.apiserver.store.cache import Cache, Cursor
+from knarr.control.api import errors
+from knarr.control.api.kinds import by_name
+from knarr.control.api.pods import references
+from knarr.control.api.pods.references import Reference
+from knarr.control.api.pods.staticpods import is_mirror
+from knarr.control.apiserver.store.cache import Cache, Cursor
 
 PODS = by_name("pods")
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from control.api.kind import Kind
+from knarr.control.api.kind import Kind
 
 
 class Outdated(Exception):

@@ -10,22 +10,22 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.api.codec import MAGIC, DecodeError, from_envelope, from_json, parse_json, to_envelope, to_json
-from control.api.custom.normalization import normalize
-from control.api.errors import BadRequest, Expired, InternalError, Timeout, TooLarge, Unavailable
-from control.api.kind import Kind
-from control.api.serialization.scalars import canonical
-from control.apiserver.store.encryption import Encryptor
-from control.apiserver.store.journal import Journal
-from control.apiserver.store.preconditions import NOTHING, Basis, Companion, Outdated
 from knarr.concurrency.offload import compute
-from protos.etcd.kv_pb2 import KeyValue
-from protos.etcd.rpc_pb2 import RequestOp, StatusResponse, TxnResponse
-from raftstore.client import Client, compare_mod, op_delete, op_put, op_range, prefix_end
-from raftstore.client import errors as etcd_errors
+from knarr.control.api.codec import MAGIC, DecodeError, from_envelope, from_json, parse_json, to_envelope, to_json
+from knarr.control.api.custom.normalization import normalize
+from knarr.control.api.errors import BadRequest, Expired, InternalError, Timeout, TooLarge, Unavailable
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.scalars import canonical
+from knarr.control.apiserver.store.encryption import Encryptor
+from knarr.control.apiserver.store.journal import Journal
+from knarr.control.apiserver.store.preconditions import NOTHING, Basis, Companion, Outdated
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.protos.etcd.rpc_pb2 import RequestOp, StatusResponse, TxnResponse
+from knarr.raftstore.client import Client, compare_mod, op_delete, op_put, op_range, prefix_end
+from knarr.raftstore.client import errors as etcd_errors
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 ROOT = b"/registry/"
 COMPACTION_KEY = b"/registry/.compact"

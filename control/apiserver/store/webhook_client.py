@@ -8,13 +8,13 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from control.api.serialization.scalars import JSON
-from control.apiserver.store.backends import load_ca_bundle, service_address, trust_candidates
-from control.apiserver.store.feed import Feed
-from protos.k8s import apiextensions_v1_pb2 as apiextensions
+from knarr.control.api.serialization.scalars import JSON
+from knarr.control.apiserver.store.backends import load_ca_bundle, service_address, trust_candidates
+from knarr.control.apiserver.store.feed import Feed
+from knarr.protos.k8s import apiextensions_v1_pb2 as apiextensions
 
 if TYPE_CHECKING:
-    from protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook, WebhookClientConfig
+    from knarr.protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook, WebhookClientConfig
 
 REVIEW, BETA_REVIEW = "admission.k8s.io/v1", "admission.k8s.io/v1beta1"
 RESPONSE_BYTES_MAX = 16 << 20

@@ -21,8 +21,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.api import errors
 from knarr.containers.engine_access import key_file, proof_of
+from knarr.control.api import errors
 from knarr.storage.files import replacing
 
 if TYPE_CHECKING:

@@ -19,13 +19,13 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from control.api import errors
-from control.apiserver.identity import User
-from control.apiserver.ui.host import Host
-from control.apiserver.ui.sessions import SESSION_S, Credential, Sessions
+from knarr.control.api import errors
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.ui.host import Host
+from knarr.control.apiserver.ui.sessions import SESSION_S, Credential, Sessions
 from knarr.linux.socket_owner import owner_of
-from raftstore.client import Client
-from raftstore.client import errors as etcd_errors
+from knarr.raftstore.client import Client
+from knarr.raftstore.client import errors as etcd_errors
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -77,7 +77,7 @@ HEADERS = {
 
 
 class HttpApi(Protocol):
-    """See ``control.apiserver.rest.gateway: Gateway``."""
+    """See ``knarr.control.apiserver.rest.gateway: Gateway``."""
 
     def application(self, before: "Middleware | None" = None) -> "web.Application":
         """The application, which runs the middleware ``before`` first."""

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from typing import Any, NamedTuple, TypeVar
 
-from control.apiserver.identity import User
+from knarr.control.apiserver.identity import User
 
 INVITATION_S = 60.0
 """How long a secret can be exchanged."""

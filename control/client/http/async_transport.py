@@ -10,10 +10,10 @@ from typing import Any
 import aiohttp
 from aiohttp_socks import ProxyConnectionError, ProxyConnector, ProxyError, ProxyTimeoutError
 
-from control.api.errors import ApiError, InternalError
-from control.client.http.login import Credentials, Login
-from control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
-from control.client.http.proxy import Proxy, proxy_for, route_error
+from knarr.control.api.errors import ApiError, InternalError
+from knarr.control.client.http.login import Credentials, Login
+from knarr.control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
+from knarr.control.client.http.proxy import Proxy, proxy_for, route_error
 from knarr.installation import portable
 
 CHECK_S = 60.0

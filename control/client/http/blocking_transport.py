@@ -7,9 +7,9 @@ from ssl import SSLContext
 from typing import Any
 from urllib.parse import urlsplit
 
-from control.client.http.login import Credentials, Login
-from control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
-from control.client.http.proxy import Proxy, proxy_for, route_error
+from knarr.control.client.http.login import Credentials, Login
+from knarr.control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
+from knarr.control.client.http.proxy import Proxy, proxy_for, route_error
 
 
 class BlockingTransport:

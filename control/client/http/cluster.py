@@ -13,27 +13,27 @@ from typing import Any, Protocol
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from control.api import errors
-from control.api.codec import from_json, to_envelope, to_json
-from control.api.custom.definitions import is_named
-from control.api.kind import Kind
-from control.api.kinds import KNOWN, UnknownKind, by_kind, by_name
-from control.api.meta import ApiObject
-from control.api.status import from_status
-from control.client.http.blocking_transport import BlockingTransport
-from control.client.http.discovery import resources_in, synthesize_definitions
-from control.client.http.messages import JSON, PROTOBUF, Call, Reply
-from control.client.http.paths import collection_path, object_path
-from control.client.messages import pack
-from protos.k8s.autoscaling_v1_pb2 import Scale
-from protos.k8s.meta_v1_pb2 import Status
-from protos.knarr import cluster_pb2 as pb
-from protos.knarr import stream_pb2 as stream
+from knarr.control.api import errors
+from knarr.control.api.codec import from_json, to_envelope, to_json
+from knarr.control.api.custom.definitions import is_named
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import KNOWN, UnknownKind, by_kind, by_name
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.status import from_status
+from knarr.control.client.http.blocking_transport import BlockingTransport
+from knarr.control.client.http.discovery import resources_in, synthesize_definitions
+from knarr.control.client.http.messages import JSON, PROTOBUF, Call, Reply
+from knarr.control.client.http.paths import collection_path, object_path
+from knarr.control.client.messages import pack
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.protos.k8s.meta_v1_pb2 import Status
+from knarr.protos.knarr import cluster_pb2 as pb
+from knarr.protos.knarr import stream_pb2 as stream
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from control.client.http import streams
-    from control.client.http.async_transport import AsyncTransport
+    from knarr.control.client.http import streams
+    from knarr.control.client.http.async_transport import AsyncTransport
 
 Metadata = Sequence[tuple[str, str]]
 
@@ -255,19 +255,19 @@ class HttpCluster:
 
     def Exec(self, metadata: Metadata = ()) -> "streams.Call":
         """Run a command in a container."""
-        from control.client.http.streams import open_command_stream
+        from knarr.control.client.http.streams import open_command_stream
 
         return open_command_stream(self._async_transport(), "exec", metadata)
 
     def Attach(self, metadata: Metadata = ()) -> "streams.Call":
         """Attach to the main process of a container."""
-        from control.client.http.streams import open_command_stream
+        from knarr.control.client.http.streams import open_command_stream
 
         return open_command_stream(self._async_transport(), "attach", metadata)
 
     def PortForward(self, metadata: Metadata = ()) -> "streams.Call":
         """Forward one TCP connection."""
-        from control.client.http.streams import open_port_forward
+        from knarr.control.client.http.streams import open_port_forward
 
         return open_port_forward(self._async_transport(), metadata)
 

@@ -3,12 +3,12 @@
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from control.client.http.cluster import HttpCluster
-from control.client.http.login import Login
+from knarr.control.client.http.cluster import HttpCluster
+from knarr.control.client.http.login import Login
 
 if TYPE_CHECKING:
-    from control.client.http.async_transport import AsyncTransport
-    from control.client.http.blocking_transport import BlockingTransport
+    from knarr.control.client.http.async_transport import AsyncTransport
+    from knarr.control.client.http.blocking_transport import BlockingTransport
 
 
 class HttpConnection:
@@ -22,7 +22,7 @@ class HttpConnection:
             return
         import asyncio
 
-        from control.client.failover import CONNECT_S, Failover
+        from knarr.control.client.failover import CONNECT_S, Failover
 
         self._transports = [
             _create_transport(replace(login, server=server.strip()), blocking, CONNECT_S) for server in servers
@@ -40,9 +40,9 @@ def _create_transport(
     login: Login, blocking: bool, connect_s: float | None = None
 ) -> "AsyncTransport | BlockingTransport":
     if blocking:
-        from control.client.http.blocking_transport import BlockingTransport
+        from knarr.control.client.http.blocking_transport import BlockingTransport
 
         return BlockingTransport(login, connect_s)
-    from control.client.http.async_transport import AsyncTransport  # loads aiohttp
+    from knarr.control.client.http.async_transport import AsyncTransport  # loads aiohttp
 
     return AsyncTransport(login, connect_s)

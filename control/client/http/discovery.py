@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from control.api.codec import from_json
-from control.api.kinds import KNOWN
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from protos.knarr import cluster_pb2 as pb
+from knarr.control.api.codec import from_json
+from knarr.control.api.kinds import KNOWN
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.protos.knarr import cluster_pb2 as pb
 
 
 def resources_in(document: dict[str, Any]) -> Iterator[pb.Resource]:

@@ -16,13 +16,13 @@ from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.api.errors import Unauthorized
-from control.client.kubeconfig import pem_file, plugin_command
+from knarr.control.api.errors import Unauthorized
+from knarr.control.client.kubeconfig import pem_file, plugin_command
 from knarr.formats.text import decode_text
 from knarr.storage.user_files import read_file, read_repeatably
 
 if TYPE_CHECKING:
-    from control.client.http.oidc import OidcProvider
+    from knarr.control.client.http.oidc import OidcProvider
 
 CERTIFICATE_KEYS = ("client-certificate", "client-certificate-data")
 EXCLUSIVE_FIELDS = (
@@ -120,7 +120,7 @@ def _provider_of(entry: Mapping[str, Any] | None) -> "OidcProvider | None":
         return None
     if entry.get("name") != "oidc":
         raise ValueError(f"the auth-provider {entry.get('name')} is not supported: use your provider's exec plugin")
-    from control.client.http.oidc import OidcProvider
+    from knarr.control.client.http.oidc import OidcProvider
 
     return OidcProvider(entry.get("config") or {})
 
@@ -228,7 +228,7 @@ class _ServerNameContext(ssl.SSLContext):
 
 
 def _id_token(provider: "OidcProvider") -> str:
-    from control.client.http.oidc import RenewalError
+    from knarr.control.client.http.oidc import RenewalError
 
     try:
         return provider.token()

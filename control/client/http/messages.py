@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlencode
 
-from control.api.codec import MAGIC, from_json
-from control.api.errors import ApiError, InternalError, Timeout, Unavailable
-from control.api.kind import MessageT
-from control.api.status import from_status
+from knarr.control.api.codec import MAGIC, from_json
+from knarr.control.api.errors import ApiError, InternalError, Timeout, Unavailable
+from knarr.control.api.kind import MessageT
+from knarr.control.api.status import from_status
+from knarr.protos.k8s.meta_v1_pb2 import Status
+from knarr.protos.k8s.runtime_pb2 import Unknown
 from knarr.rpc.blocking_client import CallFailed
-from protos.k8s.meta_v1_pb2 import Status
-from protos.k8s.runtime_pb2 import Unknown
 
 JSON, PROTOBUF = "application/json", "application/vnd.kubernetes.protobuf"
 CHUNK_BYTES = 64 << 10

@@ -2,8 +2,8 @@
 
 from urllib.parse import quote
 
-from control.api.errors import BadRequest
-from control.api.kind import Kind
+from knarr.control.api.errors import BadRequest
+from knarr.control.api.kind import Kind
 
 
 def collection_path(kind: Kind, namespace: str = "") -> str:

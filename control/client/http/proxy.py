@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from control.api.errors import ApiError
-from control.client.http.login import Login
-from control.client.http.messages import connection_error
+from knarr.control.api.errors import ApiError
+from knarr.control.client.http.login import Login
+from knarr.control.client.http.messages import connection_error
 from knarr.network.http_proxy import UrlLogin, normalize_proxy, proxy_of
 from knarr.rpc.tls import default_context
 

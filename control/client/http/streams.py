@@ -8,17 +8,17 @@ from urllib.parse import urlencode
 
 import grpc
 
-from control.api.errors import InternalError
-from control.api.kinds import by_name
-from control.client.http.paths import object_path
-from control.relay import StreamFailed, port_forward, remote_command
-from protos.knarr import stream_pb2 as pb
+from knarr.control.api.errors import InternalError
+from knarr.control.api.kinds import by_name
+from knarr.control.client.http.paths import object_path
+from knarr.control.relay import StreamFailed, port_forward, remote_command
+from knarr.protos.knarr import stream_pb2 as pb
 
 if TYPE_CHECKING:
     import aiohttp
     from google.protobuf.message import Message
 
-    from control.client.http.async_transport import AsyncTransport
+    from knarr.control.client.http.async_transport import AsyncTransport
 
 PODS = by_name("pods")
 QUEUE_MAX = 16

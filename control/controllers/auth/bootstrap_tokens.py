@@ -5,11 +5,11 @@ A joining node has only a token. The signature lets it authenticate the cluster 
 
 import logging
 
-from control.api import meta
-from control.api.security import jointokens
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.security import jointokens
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -6,11 +6,11 @@ The decisions are in ``signing.py``, which is imported on the first request beca
 import logging
 from pathlib import Path
 
-from control.api import meta
-from control.api.security.nodecertificates import CLIENT, SERVING
-from control.controllers.controller import Controller, Environment
-from protos.k8s import certificates_v1_pb2 as certificates
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.security.nodecertificates import CLIENT, SERVING
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import certificates_v1_pb2 as certificates
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ class CertificateController(Controller):
             return
         if any(condition.type in ("Denied", "Failed") for condition in request.status.conditions):
             return
-        from control.controllers.auth.signing import Authority, decide
+        from knarr.control.controllers.auth.signing import Authority, decide
 
         service = self._services.get("default/kubernetes")
         api = [service.spec.clusterIP, *service.spec.clusterIPs] if service else []

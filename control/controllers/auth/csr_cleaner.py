@@ -5,9 +5,9 @@ Source: Kubernetes' reference "Certificates and Certificate Signing Requests", l
 
 import logging
 
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 log = logging.getLogger(__name__)
 

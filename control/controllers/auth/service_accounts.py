@@ -6,12 +6,12 @@ the controllers, and only runs with ``--root-ca-file``.
 
 from contextlib import suppress
 
-from control.api import meta
-from control.api.meta import ApiObject
-from control.client import errors
-from control.client.informer import latest
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
+from knarr.control.client import errors
+from knarr.control.client.informer import latest
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 ACCOUNT, ROOT_CA, KEY = "default", "kube-root-ca.crt", "ca.crt"
 

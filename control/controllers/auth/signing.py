@@ -18,13 +18,13 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from control.api.security.jointokens import GROUP as BOOTSTRAPPERS
-from control.api.security.nodecertificates import CLIENT as NODE
-from control.api.security.nodecertificates import GROUP as NODES
-from control.api.security.nodecertificates import PREFIX as NODE_PREFIX
-from control.api.security.nodecertificates import SERVING
-from protos.k8s import certificates_v1_pb2 as certificates
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.security.jointokens import GROUP as BOOTSTRAPPERS
+from knarr.control.api.security.nodecertificates import CLIENT as NODE
+from knarr.control.api.security.nodecertificates import GROUP as NODES
+from knarr.control.api.security.nodecertificates import PREFIX as NODE_PREFIX
+from knarr.control.api.security.nodecertificates import SERVING
+from knarr.protos.k8s import certificates_v1_pb2 as certificates
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -5,19 +5,19 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from control.api import meta
-from control.api.formats.selectors import parse_labels
-from control.api.kinds import UnknownKind, by_kind
-from control.client import errors
-from control.controllers.autoscaling.behavior import MESSAGES, History, apply_behavior
-from control.controllers.autoscaling.metrics_client import ADAPTER_METRIC_TYPES, read_values
-from control.controllers.autoscaling.replica_calculator import MetricUnavailable, Proposal, Values, propose
-from control.controllers.controller import Controller, Environment
-from control.controllers.indexers import list_selected
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.autoscaling_v1_pb2 import Scale
-from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import parse_labels
+from knarr.control.api.kinds import UnknownKind, by_kind
+from knarr.control.client import errors
+from knarr.control.controllers.autoscaling.behavior import MESSAGES, History, apply_behavior
+from knarr.control.controllers.autoscaling.metrics_client import ADAPTER_METRIC_TYPES, read_values
+from knarr.control.controllers.autoscaling.replica_calculator import MetricUnavailable, Proposal, Values, propose
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.indexers import list_selected
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.protos.k8s.metrics_v1beta1_pb2 import PodMetrics
 
 log = logging.getLogger(__name__)
 

@@ -7,9 +7,9 @@ import math
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from control.api.defaults import default_behavior
-from control.api.meta import copy_of
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.control.api.defaults import default_behavior
+from knarr.control.api.meta import copy_of
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 
 HISTORY_S = 3600
 """The longest stabilization window and the longest policy period that are allowed, seconds."""

@@ -8,12 +8,12 @@ from fractions import Fraction
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from control.api.formats.quantity import parse
-from control.api.formats.selectors import from_message
-from control.api.kinds import by_name
-from control.client import Client, errors
-from control.controllers.autoscaling.replica_calculator import MetricUnavailable, Values
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.control.api.formats.quantity import parse
+from knarr.control.api.formats.selectors import from_message
+from knarr.control.api.kinds import by_name
+from knarr.control.client import Client, errors
+from knarr.control.controllers.autoscaling.replica_calculator import MetricUnavailable, Values
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 
 CUSTOM, EXTERNAL = "custom.metrics.k8s.io", "external.metrics.k8s.io"
 ADAPTER_METRIC_TYPES = ("Pods", "Object", "External")

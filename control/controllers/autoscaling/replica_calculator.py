@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any, NamedTuple
 
-from control.api import meta
-from control.api.formats.quantity import format_value, parse, resource_value
-from control.api.pods.resources import pod_requests
-from control.controllers.workloads.ownership import is_active
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
+from knarr.control.api import meta
+from knarr.control.api.formats.quantity import format_value, parse, resource_value
+from knarr.control.api.pods.resources import pod_requests
+from knarr.control.controllers.workloads.ownership import is_active
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.metrics_v1beta1_pb2 import PodMetrics
 
 TOLERANCE = "0.1"
 """How far usage may differ from the target, as a fraction of it, before the number of replicas changes."""

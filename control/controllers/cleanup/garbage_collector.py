@@ -11,15 +11,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from control.api import meta
-from control.api.custom.definitions import kinds_of
-from control.api.kind import Kind
-from control.api.kinds import KINDS, by_kind, define
-from control.api.meta import ApiObject
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from protos.k8s.meta_v1_pb2 import ObjectMeta, OwnerReference, PartialObjectMetadata
+from knarr.control.api import meta
+from knarr.control.api.custom.definitions import kinds_of
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import KINDS, by_kind, define
+from knarr.control.api.meta import ApiObject
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta, OwnerReference, PartialObjectMetadata
 
 log = logging.getLogger(__name__)
 

@@ -8,11 +8,11 @@ import logging
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from control.api import meta
-from control.api.storage.attachments import OUT_OF_SERVICE
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.storage.attachments import OUT_OF_SERVICE
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -2,12 +2,12 @@
 
 import logging
 
-from control.api import meta
-from control.api.pods import devices
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate
+from knarr.control.api import meta
+from knarr.control.api.pods import devices
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate
 
 log = logging.getLogger(__name__)
 

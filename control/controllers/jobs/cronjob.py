@@ -3,14 +3,14 @@
 import logging
 from collections import deque
 
-from control.api import meta
-from control.api.cluster.events import reference_to
-from control.client import errors
-from control.client.informer import latest
-from control.controllers.controller import Controller, Environment
-from control.controllers.indexers import list_controlled
-from control.controllers.jobs.cronjob_plan import Actions, reconcile
-from protos.k8s import batch_v1_pb2 as batch
+from knarr.control.api import meta
+from knarr.control.api.cluster.events import reference_to
+from knarr.control.client import errors
+from knarr.control.client.informer import latest
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.indexers import list_controlled
+from knarr.control.controllers.jobs.cronjob_plan import Actions, reconcile
+from knarr.protos.k8s import batch_v1_pb2 as batch
 
 log = logging.getLogger(__name__)
 

@@ -11,11 +11,11 @@ from datetime import datetime
 from itertools import islice
 from typing import NamedTuple
 
-from control.api import meta
-from control.api.formats import cron, times
-from control.controllers.jobs.job_plan import finished_condition
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.formats import cron, times
+from knarr.control.controllers.jobs.job_plan import finished_condition
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
 
 DUE_AT = "batch.kubernetes.io/cronjob-scheduled-timestamp"
 MANUAL = "cronjob.kubernetes.io/instantiate"

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from control.api import meta
-from control.api.formats.selectors import number
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import number
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
 
 BACKOFF_S, BACKOFF_MAX_S = 10.0, 600.0
 """Seconds from a pod's failure to its replacement: the first and the longest. It doubles with each failure in a row."""

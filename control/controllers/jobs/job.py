@@ -3,14 +3,14 @@
 import asyncio
 import logging
 
-from control.api import meta
-from control.client import Client, errors
-from control.controllers.controller import Controller, Environment
-from control.controllers.jobs.job_plan import expires_in, finished_condition, is_managed, reconcile
-from control.controllers.jobs.tracking import TRACKING, is_tracked
-from control.controllers.workloads.pod_owner import PodOwner
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.client import Client, errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.jobs.job_plan import expires_in, finished_condition, is_managed, reconcile
+from knarr.control.controllers.jobs.tracking import TRACKING, is_tracked
+from knarr.control.controllers.workloads.pod_owner import PodOwner
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -9,16 +9,17 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
-from control.api import meta
-from control.api.formats import indexes
-from control.controllers.jobs.failure_policy import (
+from knarr.containers.leniencies import Leniency
+from knarr.control.api import meta
+from knarr.control.api.formats import indexes
+from knarr.control.controllers.jobs.failure_policy import (
     backoff_left,
     backoff_left_of_index,
     failures_before,
     match_failure_policy,
     successor_annotations,
 )
-from control.controllers.jobs.tracking import (
+from knarr.control.controllers.jobs.tracking import (
     INDEX,
     INDEXES_MAX,
     TRACKING,
@@ -34,11 +35,10 @@ from control.controllers.jobs.tracking import (
     tally_of,
     waits_for_termination,
 )
-from control.controllers.workloads.ownership import Claim, claim, pod_from
-from control.controllers.workloads.replicaset_plan import BURST, deletion_rank
-from knarr.containers.leniencies import Leniency
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.controllers.workloads.ownership import Claim, claim, pod_from
+from knarr.control.controllers.workloads.replicaset_plan import BURST, deletion_rank
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
 
 INDEX_VARIABLE = "JOB_COMPLETION_INDEX"
 CONTROLLER = "kubernetes.io/job-controller"

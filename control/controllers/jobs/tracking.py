@@ -9,14 +9,14 @@ one has written.
 from collections.abc import Collection, Iterable, MutableSequence, Sequence
 from dataclasses import dataclass
 
-from control.api import meta
-from control.api.formats import indexes
-from control.api.formats.indexes import Indexes
-from control.api.formats.selectors import number
-from control.controllers.jobs.failure_policy import failures_before, match_failure_policy
-from control.controllers.workloads.ownership import is_active
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.formats import indexes
+from knarr.control.api.formats.indexes import Indexes
+from knarr.control.api.formats.selectors import number
+from knarr.control.controllers.jobs.failure_policy import failures_before, match_failure_policy
+from knarr.control.controllers.workloads.ownership import is_active
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
 
 TRACKING = "batch.kubernetes.io/job-tracking"
 INDEX = "batch.kubernetes.io/job-completion-index"

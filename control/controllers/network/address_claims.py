@@ -7,11 +7,11 @@ service, and ``ctl get ipaddresses`` shows it. The API server deletes it togethe
 import logging
 import time
 
-from control.api import meta
-from control.api.formats import times
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import IPAddress
+from knarr.control.api import meta
+from knarr.control.api.formats import times
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.networking_v1_pb2 import IPAddress
 
 log = logging.getLogger(__name__)
 

@@ -8,14 +8,14 @@ import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from control.api import meta
-from control.api.formats.selectors import from_labels
-from control.client import Client, errors
-from control.controllers.controller import Controller, Environment
-from control.controllers.indexers import list_selected
-from control.controllers.network.target_ports import Ports, ports_of, serves
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import discovery_v1_pb2 as discovery
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_labels
+from knarr.control.client import Client, errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.indexers import list_selected
+from knarr.control.controllers.network.target_ports import Ports, ports_of, serves
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import discovery_v1_pb2 as discovery
 
 log = logging.getLogger(__name__)
 

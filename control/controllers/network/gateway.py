@@ -7,19 +7,19 @@ import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any
 
-from control.api import meta
-from control.api.formats import times
-from control.api.gateway import names, status
-from control.api.gateway.gateways import Gateway, resolve_classes, resolve_gateways
-from control.api.gateway.routes import Route, attach_routes
-from control.api.meta import ApiObject
-from control.api.serialization.custom_objects import content_of, set_content
-from control.api.serialization.encode import encode
-from control.client import Informer, errors
-from control.client.custom import CustomInformers
-from control.controllers.controller import Controller, Environment
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from protos.k8s.core_v1_pb2 import Namespace, Secret, Service
+from knarr.control.api import meta
+from knarr.control.api.formats import times
+from knarr.control.api.gateway import names, status
+from knarr.control.api.gateway.gateways import Gateway, resolve_classes, resolve_gateways
+from knarr.control.api.gateway.routes import Route, attach_routes
+from knarr.control.api.meta import ApiObject
+from knarr.control.api.serialization.custom_objects import content_of, set_content
+from knarr.control.api.serialization.encode import encode
+from knarr.control.client import Informer, errors
+from knarr.control.client.custom import CustomInformers
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.protos.k8s.core_v1_pb2 import Namespace, Secret, Service
 
 KEY = "gateways"
 """The only key of the queue: a change to one object can affect the status of any other."""

@@ -1,7 +1,7 @@
 """The ingress status controller: reports the address of a service that it creates for the first ingress."""
 
-from control.api import meta
-from control.api.networking.ingress import (
+from knarr.control.api import meta
+from knarr.control.api.networking.ingress import (
     NAME,
     NAMESPACE,
     certificate_errors,
@@ -9,11 +9,11 @@ from control.api.networking.ingress import (
     missing_class_warning,
     secrets_of,
 )
-from control.api.networking.ingress_annotations import AccessError, access_of, ignored_annotations
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s.core_v1_pb2 import Secret, Service
-from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, IngressLoadBalancerIngress
+from knarr.control.api.networking.ingress_annotations import AccessError, access_of, ignored_annotations
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s.core_v1_pb2 import Secret, Service
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass, IngressLoadBalancerIngress
 
 SERVICE = f"{NAMESPACE}/{NAME}"
 PORTS = {"http": 80, "https": 443}

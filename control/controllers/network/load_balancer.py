@@ -5,10 +5,10 @@ import logging
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from control.api import meta
-from control.controllers.controller import Controller, Environment
-from control.controllers.network.address_claims import AddressClaims
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.network.address_claims import AddressClaims
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -6,11 +6,11 @@ Only services without a selector have such Endpoints; ``endpoints.py`` manages t
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from control.api import meta
-from control.controllers.controller import Controller, Environment
-from control.controllers.network.endpointslices import MANAGED_BY, SERVICE_NAME, Plan, execute
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import discovery_v1_pb2 as discovery
+from knarr.control.api import meta
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.network.endpointslices import MANAGED_BY, SERVICE_NAME, Plan, execute
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import discovery_v1_pb2 as discovery
 
 MIRROR = "endpointslicemirroring-controller.k8s.io"
 SKIP = "endpointslice.kubernetes.io/skip-mirror"

@@ -1,7 +1,7 @@
 """Whether a pod can serve, and on which ports. Shared by the Endpoints and EndpointSlice controllers. Pure."""
 
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import intstr_pb2
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import intstr_pb2
 
 Ports = tuple[tuple[str, str, int, str], ...]
 """(name, protocol, port number, application protocol), sorted."""

@@ -11,10 +11,10 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from itertools import chain
 
-from control.api import meta
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

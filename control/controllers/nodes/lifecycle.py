@@ -11,12 +11,12 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from control.api import meta
-from control.api.cluster.nodes import LEASE_NAMESPACE, LEFT, admin_taints
-from control.api.formats import times
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from control.scheduler.taints import (
+from knarr.control.api import meta
+from knarr.control.api.cluster.nodes import LEASE_NAMESPACE, LEFT, admin_taints
+from knarr.control.api.formats import times
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.scheduler.taints import (
     DISK_PRESSURE,
     MEMORY_PRESSURE,
     NOT_READY,
@@ -24,8 +24,8 @@ from control.scheduler.taints import (
     UNREACHABLE,
     tolerates,
 )
-from protos.k8s import coordination_v1_pb2 as coordination
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import coordination_v1_pb2 as coordination
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -9,9 +9,9 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from control.api import meta
-from control.api.storage import claims
-from control.api.storage.attachments import (
+from knarr.control.api import meta
+from knarr.control.api.storage import claims
+from knarr.control.api.storage.attachments import (
     MANAGED_NAME,
     OUT_OF_SERVICE,
     attachment_name,
@@ -20,10 +20,10 @@ from control.api.storage.attachments import (
     name_on_node,
     needs_attachment,
 )
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver, VolumeAttachment
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, VolumeAttachment
 
 log = logging.getLogger(__name__)
 

@@ -8,13 +8,13 @@ import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from control.api import meta
-from control.api.cluster.events import reference_to
-from control.api.storage import claims
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api import meta
+from knarr.control.api.cluster.events import reference_to
+from knarr.control.api.storage import claims
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 log = logging.getLogger(__name__)
 

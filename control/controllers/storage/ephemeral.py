@@ -1,10 +1,10 @@
 """The ephemeral volume controller: creates a claim for each generic ephemeral volume, owned by its pod."""
 
-from control.api import meta
-from control.api.storage import claims
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.storage import claims
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def claim_for(pod: core.Pod, volume: core.Volume) -> core.PersistentVolumeClaim:

@@ -5,11 +5,11 @@ A released volume is retained with its data, or deleted by its provisioner (pers
 
 import logging
 
-from control.api import meta
-from control.api.storage import claims
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.storage import claims
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

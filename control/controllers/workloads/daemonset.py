@@ -2,13 +2,13 @@
 
 import logging
 
-from control.api import meta
-from control.controllers.controller import Environment
-from control.controllers.workloads.daemonset_plan import Actions, Backoff, node_of, reconcile
-from control.controllers.workloads.revision_owner import RevisionedOwner
-from control.controllers.workloads.revisions import HASH_LABEL
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.workloads.daemonset_plan import Actions, Backoff, node_of, reconcile
+from knarr.control.controllers.workloads.revision_owner import RevisionedOwner
+from knarr.control.controllers.workloads.revisions import HASH_LABEL
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

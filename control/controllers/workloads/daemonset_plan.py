@@ -8,13 +8,13 @@ maxSurge by starting the new pod next to the old one.
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from control.api import meta
-from control.controllers.workloads.ownership import Claim, claim, pod_from, scaled_value
-from control.controllers.workloads.revisions import HASH_LABEL, PodChecker
-from control.scheduler.affinity import required_fits
-from control.scheduler.taints import NOT_READY, UNREACHABLE, UNSCHEDULABLE, untolerated
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.controllers.workloads.ownership import Claim, claim, pod_from, scaled_value
+from knarr.control.controllers.workloads.revisions import HASH_LABEL, PodChecker
+from knarr.control.scheduler.affinity import required_fits
+from knarr.control.scheduler.taints import NOT_READY, UNREACHABLE, UNSCHEDULABLE, untolerated
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 TOLERATED = (
     (NOT_READY, "NoExecute"),

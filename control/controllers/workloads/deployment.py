@@ -2,12 +2,12 @@
 
 import logging
 
-from control.api import meta
-from control.api.formats.selectors import from_message
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from control.controllers.indexers import SelectorIndex, list_controlled, list_selected
-from control.controllers.workloads.deployment_plan import (
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_message
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.indexers import SelectorIndex, list_controlled, list_selected
+from knarr.control.controllers.workloads.deployment_plan import (
     REVISION,
     Actions,
     newest,
@@ -15,7 +15,7 @@ from control.controllers.workloads.deployment_plan import (
     reconcile,
     size_annotations,
 )
-from protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import apps_v1_pb2 as apps
 
 log = logging.getLogger(__name__)
 

@@ -10,14 +10,14 @@ import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from control.api import meta
-from control.api.formats.selectors import from_message, number
-from control.api.meta import copy_of
-from control.controllers.workloads.deployment_scaling import MAX_REPLICAS, proportional_sizes
-from control.controllers.workloads.ownership import scaled_value
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.intstr_pb2 import IntOrString
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_message, number
+from knarr.control.api.meta import copy_of
+from knarr.control.controllers.workloads.deployment_scaling import MAX_REPLICAS, proportional_sizes
+from knarr.control.controllers.workloads.ownership import scaled_value
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.intstr_pb2 import IntOrString
 
 HASH_LABEL = "pod-template-hash"
 REVISION = "deployment.kubernetes.io/revision"

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from control.api.formats.selectors import number
-from protos.k8s import apps_v1_pb2 as apps
+from knarr.control.api.formats.selectors import number
+from knarr.protos.k8s import apps_v1_pb2 as apps
 
 MAX_REPLICAS = "deployment.kubernetes.io/max-replicas"
 """The sum of a Deployment's replicas and maxSurge at the time when a ReplicaSet was last scaled."""

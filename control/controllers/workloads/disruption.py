@@ -5,15 +5,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from control.api import meta
-from control.api.formats.selectors import budget_selector
-from control.client import Informer, errors
-from control.controllers.controller import Controller, Environment
-from control.controllers.indexers import SelectorIndex, list_selected
-from control.controllers.workloads.ownership import scaled_value
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import budget_selector
+from knarr.control.client import Informer, errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.indexers import SelectorIndex, list_selected
+from knarr.control.controllers.workloads.ownership import scaled_value
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
 
 log = logging.getLogger(__name__)
 

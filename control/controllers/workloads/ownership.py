@@ -4,12 +4,12 @@ import math
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from control.api import meta
-from control.api.formats.selectors import Selector, from_labels, from_message
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.intstr_pb2 import IntOrString
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import Selector, from_labels, from_message
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.intstr_pb2 import IntOrString
 
 Owner = core.ReplicationController | apps.ReplicaSet | apps.DaemonSet | apps.StatefulSet | batch.Job
 

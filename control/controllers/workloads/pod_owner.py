@@ -9,14 +9,14 @@ import logging
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from control.api import meta
-from control.api.meta import ApiObject
-from control.client import errors
-from control.controllers.controller import Controller, Environment
-from control.controllers.indexers import SelectorIndex, list_claimable
-from control.controllers.workloads.expectations import TIMEOUT_S, Expectations
-from control.controllers.workloads.ownership import Claim, Owner, selector_of, slow_start_batches
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.indexers import SelectorIndex, list_claimable
+from knarr.control.controllers.workloads.expectations import TIMEOUT_S, Expectations
+from knarr.control.controllers.workloads.ownership import Claim, Owner, selector_of, slow_start_batches
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -3,13 +3,13 @@
 import logging
 from typing import Any
 
-from control.api import meta
-from control.client import errors
-from control.controllers.workloads.ownership import pod_from
-from control.controllers.workloads.pod_owner import PodOwner
-from control.controllers.workloads.replicaset_plan import Counts, Replicated, desired_replicas, reconcile
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.client import errors
+from knarr.control.controllers.workloads.ownership import pod_from
+from knarr.control.controllers.workloads.pod_owner import PodOwner
+from knarr.control.controllers.workloads.replicaset_plan import Counts, Replicated, desired_replicas, reconcile
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

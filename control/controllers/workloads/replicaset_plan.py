@@ -8,11 +8,11 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from control.api import meta
-from control.api.formats.selectors import number
-from control.controllers.workloads.ownership import Claim, available_in, claim, is_active, ready_since
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import number
+from knarr.control.controllers.workloads.ownership import Claim, available_in, claim, is_active, ready_since
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 Replicated = core.ReplicationController | apps.ReplicaSet
 

@@ -3,14 +3,20 @@
 import logging
 from collections.abc import Collection
 
-from control.api import meta
-from control.client import errors
-from control.controllers.controller import Environment
-from control.controllers.indexers import list_claimable
-from control.controllers.workloads.ownership import selector_of
-from control.controllers.workloads.pod_owner import PodOwner
-from control.controllers.workloads.revisions import History, Revisioned, build_history, orphans, revisions_to_delete
-from protos.k8s import apps_v1_pb2 as apps
+from knarr.control.api import meta
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.indexers import list_claimable
+from knarr.control.controllers.workloads.ownership import selector_of
+from knarr.control.controllers.workloads.pod_owner import PodOwner
+from knarr.control.controllers.workloads.revisions import (
+    History,
+    Revisioned,
+    build_history,
+    orphans,
+    revisions_to_delete,
+)
+from knarr.protos.k8s import apps_v1_pb2 as apps
 
 log = logging.getLogger(__name__)
 

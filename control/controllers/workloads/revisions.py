@@ -8,13 +8,13 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from control.api import meta
-from control.api.serialization.decode import from_json
-from control.api.serialization.encode import encode
-from control.controllers.workloads.deployment_plan import HISTORY_LIMIT, short_hash
-from control.controllers.workloads.ownership import available_in, is_active, selector_of
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.serialization.decode import from_json
+from knarr.control.api.serialization.encode import encode
+from knarr.control.controllers.workloads.deployment_plan import HISTORY_LIMIT, short_hash
+from knarr.control.controllers.workloads.ownership import available_in, is_active, selector_of
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 HASH_LABEL = "controller-revision-hash"
 """The label of revisions and pods that identifies the template from which they were created."""

@@ -2,16 +2,16 @@
 
 import logging
 
-from control.api import meta
-from control.client import errors
-from control.controllers.controller import Environment
-from control.controllers.indexers import list_by_stem
-from control.controllers.workloads.revision_owner import RevisionedOwner
-from control.controllers.workloads.revisions import HASH_LABEL
-from control.controllers.workloads.statefulset_plan import Actions, reconcile
 from knarr.containers.leniencies import Leniency
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.client import errors
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.indexers import list_by_stem
+from knarr.control.controllers.workloads.revision_owner import RevisionedOwner
+from knarr.control.controllers.workloads.revisions import HASH_LABEL
+from knarr.control.controllers.workloads.statefulset_plan import Actions, reconcile
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -2,13 +2,13 @@
 
 from collections.abc import Iterable
 
-from control.api import meta
-from control.api.formats.selectors import number
-from control.controllers.workloads.ownership import pod_from
-from control.controllers.workloads.revisions import HASH_LABEL
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.meta_v1_pb2 import OwnerReference
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import number
+from knarr.control.controllers.workloads.ownership import pod_from
+from knarr.control.controllers.workloads.revisions import HASH_LABEL
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 NAME_LABEL = "statefulset.kubernetes.io/pod-name"
 INDEX_LABEL = "apps.kubernetes.io/pod-index"

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from control.api import meta
-from control.controllers.workloads.ownership import Claim, claim, scaled_value
-from control.controllers.workloads.revisions import HASH_LABEL, History, PodChecker, template_of
-from control.controllers.workloads.statefulset_identity import (
+from knarr.control.api import meta
+from knarr.control.controllers.workloads.ownership import Claim, claim, scaled_value
+from knarr.control.controllers.workloads.revisions import HASH_LABEL, History, PodChecker, template_of
+from knarr.control.controllers.workloads.statefulset_identity import (
     claims_for,
     has_other_controller,
     is_condemned,
@@ -22,10 +22,10 @@ from control.controllers.workloads.statefulset_identity import (
     owners_of,
     pod_for,
 )
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.intstr_pb2 import IntOrString
-from protos.k8s.meta_v1_pb2 import OwnerReference
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.intstr_pb2 import IntOrString
+from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 
 @dataclass(frozen=True)

@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from control.insight.formatting import Finding
-from control.insight.shared import files, programs, settings
-from control.insight.shared.subject import Subject
+from knarr.control.insight.formatting import Finding
+from knarr.control.insight.shared import files, programs, settings
+from knarr.control.insight.shared.subject import Subject
 
 
 def in_log(subject: Subject, log: Sequence[str]) -> list[Finding]:

@@ -4,10 +4,10 @@ import re
 from collections.abc import Iterator, Sequence
 from posixpath import basename, dirname
 
-from control.insight.checklist import Checklist
-from control.insight.formatting import Finding, amount, because, join_names
-from control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
 from knarr.containers import single_id
+from knarr.control.insight.checklist import Checklist
+from knarr.control.insight.formatting import Finding, amount, because, join_names
+from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
 
 ABSOLUTE_PATH = re.compile(r"(?<![\w.])/[\w./-]+")
 MISSING = "no such file|not found|not exist|ENOENT"

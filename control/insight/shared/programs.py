@@ -5,13 +5,13 @@ from collections.abc import Iterator, Sequence
 from posixpath import basename
 from typing import TYPE_CHECKING
 
-from control.insight.formatting import Finding, Step
-from control.insight.shared import files
-from control.insight.shared.subject import Subject
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight.formatting import Finding, Step
+from knarr.control.insight.shared import files
+from knarr.control.insight.shared.subject import Subject
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.knarr.node_pb2 import Program
+    from knarr.protos.knarr.node_pb2 import Program
 
 SHELLS = ("sh", "bash", "ash", "dash", "zsh")
 SHELL_FLAG = re.compile(r"-[a-z]*c")

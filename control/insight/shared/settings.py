@@ -7,10 +7,10 @@ import re
 from collections.abc import Sequence
 from difflib import get_close_matches
 
-from control.insight.formatting import Finding
-from control.insight.shared.files import matching
-from control.insight.shared.programs import SHELL_FLAG, shell_script
-from control.insight.shared.subject import Subject
+from knarr.control.insight.formatting import Finding
+from knarr.control.insight.shared.files import matching
+from knarr.control.insight.shared.programs import SHELL_FLAG, shell_script
+from knarr.control.insight.shared.subject import Subject
 
 REFERENCE = re.compile(r"\$(\w+|\{\w+\}|\(\w+\))")
 REJECTED_VALUE = re.compile(r"invalid|error|not |no such|cannot|can.t|bad |unknown|illegal|fail", re.IGNORECASE)

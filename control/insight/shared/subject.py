@@ -5,11 +5,11 @@ from collections.abc import Collection, Mapping, Sequence
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
-from control.insight.formatting import Finding, Step
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.insight.formatting import Finding, Step
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.knarr.node_pb2 import DeniedFile, InspectResponse
+    from knarr.protos.knarr.node_pb2 import DeniedFile, InspectResponse
 
 DEFAULT_SHM_BYTES = 64 << 20
 """The size of /dev/shm that Docker and CRI runtimes give a container by default."""

@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from control.api import errors
-from control.client import Client
-from protos.k8s.authentication_v1_pb2 import TokenReview
-from protos.k8s.authorization_v1_pb2 import SubjectAccessReview
+from knarr.control.api import errors
+from knarr.control.client import Client
+from knarr.protos.k8s.authentication_v1_pb2 import TokenReview
+from knarr.protos.k8s.authorization_v1_pb2 import SubjectAccessReview
 
 MASTERS, AUTHENTICATED = "system:masters", "system:authenticated"
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}

@@ -3,7 +3,7 @@
 import argparse
 from typing import Any
 
-from control.kubelet.config.settings import API_VERSION, KIND, effective_configuration
+from knarr.control.kubelet.config.settings import API_VERSION, KIND, effective_configuration
 
 
 def configuration(args: argparse.Namespace) -> dict[str, Any]:

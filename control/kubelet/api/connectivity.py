@@ -10,7 +10,7 @@ import ssl
 from contextlib import suppress
 from urllib.parse import quote
 
-from protos.knarr import node_pb2 as pb
+from knarr.protos.knarr import node_pb2 as pb
 
 CONNECT_S = 2.0
 RESPONSE_S = 3.0

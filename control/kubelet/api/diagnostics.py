@@ -10,12 +10,12 @@ from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
-from control.kubelet.api import connectivity, inspection, targets, traffic
-from control.kubelet.api.targets import NotVisible, worker_of
-from control.kubelet.kubelet import Kubelet
-from protos.k8s.core_v1_pb2 import Pod
-from protos.knarr import node_pb2 as pb
-from protos.knarr.stream_pb2 import ContainerRef
+from knarr.control.kubelet.api import connectivity, inspection, targets, traffic
+from knarr.control.kubelet.api.targets import NotVisible, worker_of
+from knarr.control.kubelet.kubelet import Kubelet
+from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.knarr import node_pb2 as pb
+from knarr.protos.knarr.stream_pb2 import ContainerRef
 
 
 async def _sockets(kubelet: Kubelet, request: ContainerRef) -> pb.SocketsResponse:

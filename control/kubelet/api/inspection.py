@@ -7,13 +7,13 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.decisions.state import Container
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.decisions.state import Container
 from knarr.linux.privileges import PRIVILEGES
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import node_pb2 as pb
-from protos.knarr import pods_pb2
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import node_pb2 as pb
+from knarr.protos.knarr import pods_pb2
 
 
 async def inspect(runtime: Runtime, pod: core.Pod, container: Container, with_files: bool) -> pb.InspectResponse:

@@ -4,12 +4,12 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from control.api.formats.times import parse_rfc3339
-from control.kubelet.api.summary import disk_fields
-from control.kubelet.api.volumestats import VolumeUsage
-from control.kubelet.worker import PodWorker
+from knarr.control.api.formats.times import parse_rfc3339
+from knarr.control.kubelet.api.summary import disk_fields
+from knarr.control.kubelet.api.volumestats import VolumeUsage
+from knarr.control.kubelet.worker import PodWorker
 from knarr.processes.metrics import Text
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 KINDS = {cri.COUNTER: "counter", cri.GAUGE: "gauge"}
 VOLUME_GAUGES = {

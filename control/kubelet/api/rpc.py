@@ -13,23 +13,23 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from control.api.kind import MessageT
-from control.api.security.nodecertificates import GROUP as NODES
-from control.kubelet.api import targets
-from control.kubelet.api.stats import Stats
-from control.kubelet.api.targets import NotVisible, TargetNotFound, TargetNotReady, worker_of
-from control.kubelet.cri.peer_images import NotShared, export_image
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.kubelet import Kubelet
-from control.kubelet.logs.reader import Position
-from control.kubelet.node import apiservers
-from control.kubelet.probing.http import Http
-from control.relay import StreamFailed, deliver, remote_command
-from control.spdystreams import forward_to_runtime
+from knarr.control.api.kind import MessageT
+from knarr.control.api.security.nodecertificates import GROUP as NODES
+from knarr.control.kubelet.api import targets
+from knarr.control.kubelet.api.stats import Stats
+from knarr.control.kubelet.api.targets import NotVisible, TargetNotFound, TargetNotReady, worker_of
+from knarr.control.kubelet.cri.peer_images import NotShared, export_image
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.kubelet import Kubelet
+from knarr.control.kubelet.logs.reader import Position
+from knarr.control.kubelet.node import apiservers
+from knarr.control.kubelet.probing.http import Http
+from knarr.control.relay import StreamFailed, deliver, remote_command
+from knarr.control.spdystreams import forward_to_runtime
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import node_pb2, node_pb2_grpc
+from knarr.protos.knarr import stream_pb2 as pb
 from knarr.rpc.http2.call import keeps_requests
-from protos.cri import runtime_pb2 as cri
-from protos.knarr import node_pb2, node_pb2_grpc
-from protos.knarr import stream_pb2 as pb
 
 log = logging.getLogger(__name__)
 
@@ -164,7 +164,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
         return await self._diagnose("Callers", request, context)
 
     async def _diagnose(self, rpc: str, request: Message, context: grpc.aio.ServicerContext) -> Message:
-        from control.kubelet.api import diagnostics
+        from knarr.control.kubelet.api import diagnostics
 
         await self._authorize(context)
         try:

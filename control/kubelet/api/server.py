@@ -13,21 +13,21 @@ from typing import Any
 from aiohttp import web
 from google.protobuf.message import Message
 
-from control.api import errors
-from control.api.formats.times import parse_rfc3339
-from control.api.serialization.encode import to_json
-from control.kubelet.api import logfiles, metrics, targets
-from control.kubelet.api.access import Access
-from control.kubelet.api.summary import SummaryProvider
-from control.kubelet.api.targets import NotVisible, TargetNotFound, TargetNotReady
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.kubelet import Kubelet
-from control.kubelet.probing.http import fetch_page
-from control.kubelet.worker import PodWorker
-from control.tunnel import Unreachable, tunnel, wants_upgrade
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2 as stream
+from knarr.control.api import errors
+from knarr.control.api.formats.times import parse_rfc3339
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.kubelet.api import logfiles, metrics, targets
+from knarr.control.kubelet.api.access import Access
+from knarr.control.kubelet.api.summary import SummaryProvider
+from knarr.control.kubelet.api.targets import NotVisible, TargetNotFound, TargetNotReady
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.kubelet import Kubelet
+from knarr.control.kubelet.probing.http import fetch_page
+from knarr.control.kubelet.worker import PodWorker
+from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import stream_pb2 as stream
 
 log = logging.getLogger(__name__)
 
@@ -159,7 +159,7 @@ class NodeApi:
         return web.Response(body=output, content_type="text/plain")
 
     async def _diagnose(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        from control.kubelet.api import diagnostics
+        from knarr.control.kubelet.api import diagnostics
 
         (rpc,) = _names(rest, 1)
         message = diagnostics.parse_request(rpc, request.query.get("request", ""))

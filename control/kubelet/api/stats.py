@@ -4,11 +4,11 @@ import time
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from control.kubelet.cri.runtime import Runtime
-from control.kubelet.decisions.state import CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID
-from control.kubelet.node.machine import CpuTimes, memory_used_bytes, read_cpu
-from protos.cri import runtime_pb2 as cri
-from protos.knarr import node_pb2 as pb
+from knarr.control.kubelet.cri.runtime import Runtime
+from knarr.control.kubelet.decisions.state import CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID
+from knarr.control.kubelet.node.machine import CpuTimes, memory_used_bytes, read_cpu
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import node_pb2 as pb
 
 
 @dataclass(frozen=True)

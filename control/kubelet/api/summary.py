@@ -9,15 +9,15 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from control.api.formats import times
-from control.kubelet.api.stats import Sample, rate_nano_cores
-from control.kubelet.api.volumestats import VolumeStats, VolumeUsage
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.decisions.state import CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID
-from control.kubelet.kubelet import Kubelet
-from control.kubelet.node.machine import read_cpu, read_memory, read_processes
+from knarr.control.api.formats import times
+from knarr.control.kubelet.api.stats import Sample, rate_nano_cores
+from knarr.control.kubelet.api.volumestats import VolumeStats, VolumeUsage
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.decisions.state import CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID
+from knarr.control.kubelet.kubelet import Kubelet
+from knarr.control.kubelet.node.machine import read_cpu, read_memory, read_processes
 from knarr.linux import procfs
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 Fields = dict[str, Any]
 NODE = "node"

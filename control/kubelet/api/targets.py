@@ -5,12 +5,12 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from pathlib import Path
 
-from control.kubelet.decisions.cri_config import log_directory
-from control.kubelet.decisions.state import Container
-from control.kubelet.kubelet import Kubelet
-from control.kubelet.logs.reader import Position, Query, read_log
-from control.kubelet.worker import PodWorker
-from protos.knarr import stream_pb2 as pb
+from knarr.control.kubelet.decisions.cri_config import log_directory
+from knarr.control.kubelet.decisions.state import Container
+from knarr.control.kubelet.kubelet import Kubelet
+from knarr.control.kubelet.logs.reader import Position, Query, read_log
+from knarr.control.kubelet.worker import PodWorker
+from knarr.protos.knarr import stream_pb2 as pb
 
 
 class TargetNotFound(Exception):

@@ -8,12 +8,12 @@ import socket
 from collections import Counter
 from ipaddress import IPv4Address
 
-from control.kubelet.cri.runtime import Runtime
+from knarr.control.kubelet.cri.runtime import Runtime
 from knarr.linux import conntrack
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import read_servers
-from protos.cri import runtime_pb2 as cri
-from protos.knarr import node_pb2 as pb
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import node_pb2 as pb
 
 PROTOCOLS = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 CALLERS_MAX = 50

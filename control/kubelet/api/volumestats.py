@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
-from control.api.storage import claims
-from control.kubelet.worker import PodWorker
+from knarr.control.api.storage import claims
+from knarr.control.kubelet.worker import PodWorker
 
 WAIT_S = 2.0
 """How long a file system may take to respond, seconds. NFS does not respond at all while its server is down."""

@@ -10,10 +10,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from control.api.formats import quantity
-from control.api.serialization.decode import DecodeError
-from control.api.serialization.documents import yaml_documents
-from control.kubelet.config.thresholds import SettingError, Threshold, parse_thresholds
+from knarr.control.api.formats import quantity
+from knarr.control.api.serialization.decode import DecodeError
+from knarr.control.api.serialization.documents import yaml_documents
+from knarr.control.kubelet.config.thresholds import SettingError, Threshold, parse_thresholds
 from knarr.formats.text import decode_text
 from knarr.formats.units import duration_s
 

@@ -1,12 +1,12 @@
 """The images that the test kit has built, which pods run whatever their ``imagePullPolicy`` is.
 
 On knarr's API server a MutatingAdmissionPolicy changes the pods. Kubernetes has that only from 1.36, so on its API
-server the test kit lists the images in a ConfigMap instead (``ctl.testkit.pull_policy``).
+server the test kit lists the images in a ConfigMap instead (``knarr.ctl.testkit.pull_policy``).
 """
 
-from control.api.pods.images import BUILT_LIST_NAME, LIST_NAMESPACE
-from control.client import Client, errors
-from protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.control.api.pods.images import BUILT_LIST_NAME, LIST_NAMESPACE
+from knarr.control.client import Client, errors
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 
 async def is_built_by_test(client: Client, image: str) -> bool:

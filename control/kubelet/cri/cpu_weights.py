@@ -16,9 +16,9 @@ import errno
 from collections.abc import Sequence
 from pathlib import Path
 
-from control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions import qos
 from knarr.linux.cpu_weight import pod_weight_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 class CpuWeights:

@@ -12,13 +12,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from control.kubelet.cri.keyring import credentials
-from control.kubelet.cri.pullrecords import PullRecords
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.concurrency.tasks import in_thread
 from knarr.containers.leniencies import REASON, Leniency
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.cri.keyring import credentials
+from knarr.control.kubelet.cri.pullrecords import PullRecords
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

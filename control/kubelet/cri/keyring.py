@@ -11,8 +11,8 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from knarr.containers.image_names import decode_auth, login_host, repository_of
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -9,16 +9,16 @@ from collections.abc import AsyncIterator
 
 import grpc
 
-from control.api import meta
-from control.api.cluster.nodes import runs_knarr_kubelet
-from control.client import Client, errors
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.api import meta
+from knarr.control.api.cluster.nodes import runs_knarr_kubelet
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import images_pb2
+from knarr.protos.knarr.node_pb2 import ImageRequest
+from knarr.protos.knarr.node_pb2_grpc import NodeStub
 from knarr.rpc.serving import TLS, open_channel
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import images_pb2
-from protos.knarr.node_pb2 import ImageRequest
-from protos.knarr.node_pb2_grpc import NodeStub
 
 log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
-from control.kubelet.decisions.state import POD_UID
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
+from knarr.control.kubelet.decisions.state import POD_UID
 
 log = logging.getLogger(__name__)
 

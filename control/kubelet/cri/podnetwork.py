@@ -15,11 +15,11 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.containers import containerd
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import replace_file
-from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

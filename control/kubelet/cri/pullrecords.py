@@ -18,10 +18,10 @@ import json
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from control.kubelet.storage.records import read_record
 from knarr.containers.image_names import repository_of
+from knarr.control.kubelet.storage.records import read_record
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import make_directory, remove_durably, replace_file
-from protos.cri import runtime_pb2 as cri
 
 PRIVATE, PUBLIC, PULLING = ".private", ".public", ".pulling"
 

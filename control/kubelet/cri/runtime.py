@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
-from control.kubelet.cri.spans import Spans
-from control.kubelet.decisions.state import (
+from knarr.containers import containerd
+from knarr.control.kubelet.cri.spans import Spans
+from knarr.control.kubelet.decisions.state import (
     OWNER,
     POD_UID,
     Container,
@@ -21,20 +22,19 @@ from control.kubelet.decisions.state import (
     sandbox_of,
     with_sandbox_metadata,
 )
-from knarr.containers import containerd
 from knarr.formats.redaction import redact
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
+from knarr.protos.knarr import images_pb2
+from knarr.protos.knarr.images_pb2_grpc import ImagesStub
+from knarr.protos.knarr.pods_pb2_grpc import PodsStub
 from knarr.rpc.http2.channel import Channel
 from knarr.rpc.serving import UNIX_PING_INTERVAL_S
-from protos.cri import runtime_pb2 as cri
-from protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
-from protos.knarr import images_pb2
-from protos.knarr.images_pb2_grpc import ImagesStub
-from protos.knarr.pods_pb2_grpc import PodsStub
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from protos.calls_pb2 import RuntimeCall
+    from knarr.protos.calls_pb2 import RuntimeCall
 
 log = logging.getLogger(__name__)
 

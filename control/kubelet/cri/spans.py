@@ -12,8 +12,8 @@ from contextvars import ContextVar
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.api.formats.times import format_micros
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.formats.times import format_micros
+from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -2,17 +2,17 @@
 
 The runtime stores the list for the time when no kubelet runs. It gets a new one after each change, when the kubelet
 stops, and whenever it is about to prune, so a workload is protected from the moment of its creation.
-Kubernetes' API server has no such list. There it is a ConfigMap (``control.addons``), which lags by a moment.
+Kubernetes' API server has no such list. There it is a ConfigMap (``knarr.control.addons``), which lags by a moment.
 """
 
 import asyncio
 import logging
 from contextlib import aclosing, suppress
 
-from control.api.pods.images import LIST_KEY, LIST_NAME, LIST_NAMESPACE
-from control.client import Client, errors
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
-from protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.control.api.pods.images import LIST_KEY, LIST_NAME, LIST_NAMESPACE
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 log = logging.getLogger(__name__)
 

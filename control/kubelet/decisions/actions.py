@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from control.kubelet.decisions.state import Limits
+from knarr.control.kubelet.decisions.state import Limits
 
 
 @dataclass(frozen=True)

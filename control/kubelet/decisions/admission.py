@@ -8,13 +8,13 @@ from collections.abc import Collection, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from control.api.admission.podsecurity import SAFE_SYSCTLS
-from control.api.pods.resources import amount, pod_requests
-from control.kubelet.decisions.eviction.ranking import is_critical
-from control.kubelet.decisions.resize import PendingResize
-from control.scheduler.cache import NodeInfo, record_of
-from control.scheduler.filters import node_ports
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.admission.podsecurity import SAFE_SYSCTLS
+from knarr.control.api.pods.resources import amount, pod_requests
+from knarr.control.kubelet.decisions.eviction.ranking import is_critical
+from knarr.control.kubelet.decisions.resize import PendingResize
+from knarr.control.scheduler.cache import NodeInfo, record_of
+from knarr.control.scheduler.filters import node_ports
+from knarr.protos.k8s import core_v1_pb2 as core
 
 OS_LABEL = "kubernetes.io/os"
 

@@ -5,14 +5,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS, UNSET_ENV
-from control.api.pods.apparmor import annotated_profile
-from control.api.pods.references import containers_of
-from control.kubelet.decisions import hugepages, qos
-from control.kubelet.decisions.env import ConfigError, expand, referenced_names
-from control.kubelet.decisions.hostpaths import STANDARD_ROOT
-from control.kubelet.decisions.plan import grace_of, spec_hash, stop_order
-from control.kubelet.decisions.state import (
+from knarr.containers import stop_plan
+from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS, UNSET_ENV
+from knarr.control.api.pods.apparmor import annotated_profile
+from knarr.control.api.pods.references import containers_of
+from knarr.control.kubelet.decisions import hugepages, qos
+from knarr.control.kubelet.decisions.env import ConfigError, expand, referenced_names
+from knarr.control.kubelet.decisions.hostpaths import STANDARD_ROOT
+from knarr.control.kubelet.decisions.plan import grace_of, spec_hash, stop_order
+from knarr.control.kubelet.decisions.state import (
     BACKOFF,
     CONTAINER_NAME,
     CYCLE,
@@ -27,10 +28,9 @@ from control.kubelet.decisions.state import (
     POD_UID,
     RESTART_COUNT,
 )
-from knarr.containers import stop_plan
 from knarr.linux import resolver
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 DEFAULT_MASKED = (
     "/proc/asound", "/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/latency_stats", "/proc/timer_list",

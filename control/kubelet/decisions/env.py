@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from control.api.formats import quantity
-from control.kubelet.decisions import envfile
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.formats import quantity
+from knarr.control.kubelet.decisions import envfile
+from knarr.protos.k8s import core_v1_pb2 as core
 
 REFERENCE = re.compile(r"\$\$|\$\(([^)]*)\)")
 FIELD_KEY = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")

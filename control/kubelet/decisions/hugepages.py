@@ -5,9 +5,9 @@ Source: Kubernetes' task "Manage HugePages"; the kernel's admin guide, hugetlbpa
 
 from pathlib import Path
 
-from control.api.formats import quantity
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.formats import quantity
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 PREFIX, MEDIUM = "hugepages-", "HugePages"
 """The resource ``hugepages-2Mi``, and the medium ``HugePages-2Mi`` of an emptyDir."""

@@ -13,7 +13,7 @@ import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from control.kubelet.decisions.actions import (
+from knarr.control.kubelet.decisions.actions import (
     Action,
     FinishPod,
     PullImage,
@@ -26,8 +26,8 @@ from control.kubelet.decisions.actions import (
     StopContainer,
     StopSandbox,
 )
-from control.kubelet.decisions.qos import limits_of, pod_limits_of
-from control.kubelet.decisions.resize import (
+from knarr.control.kubelet.decisions.qos import limits_of, pod_limits_of
+from knarr.control.kubelet.decisions.resize import (
     PendingResize,
     applied_limits,
     has_outdated_request,
@@ -35,7 +35,7 @@ from control.kubelet.decisions.resize import (
     needs_restart,
     pod_needs_resize,
 )
-from control.kubelet.decisions.restart import (
+from knarr.control.kubelet.decisions.restart import (
     CYCLE_MIN_S,
     Restarts,
     is_backing_off,
@@ -43,8 +43,8 @@ from control.kubelet.decisions.restart import (
     restart_at,
     successor_backoff_s,
 )
-from control.kubelet.decisions.state import Container, Limits, PodRuntime, State
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.state import Container, Limits, PodRuntime, State
+from knarr.protos.k8s import core_v1_pb2 as core
 
 DEFAULT_GRACE_S = 30
 EVICTED = "Evicted"

@@ -6,11 +6,11 @@ changes. A container that the runtime no longer has keeps its last reported stat
 
 from collections.abc import Iterable
 
-from control.api.pods.resources import pod_requests
-from control.api.pods.restarts import can_restart_all, should_restart
-from control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral_specs, is_terminal
-from control.kubelet.decisions.qos import qos_class
-from control.kubelet.decisions.resize import (
+from knarr.control.api.pods.resources import pod_requests
+from knarr.control.api.pods.restarts import can_restart_all, should_restart
+from knarr.control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral_specs, is_terminal
+from knarr.control.kubelet.decisions.qos import qos_class
+from knarr.control.kubelet.decisions.resize import (
     applied_limits,
     has_outdated_request,
     in_effect,
@@ -18,10 +18,10 @@ from control.kubelet.decisions.resize import (
     quantities,
     total_resources,
 )
-from control.kubelet.decisions.restart import LOST_EXIT_CODE, Restarts, is_backing_off, is_sidecar
-from control.kubelet.decisions.state import Container, PodRuntime, State
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import meta_v1_pb2 as meta
+from knarr.control.kubelet.decisions.restart import LOST_EXIT_CODE, Restarts, is_backing_off, is_sidecar
+from knarr.control.kubelet.decisions.state import Container, PodRuntime, State
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import meta_v1_pb2 as meta
 
 OWNED_CONDITIONS = (
     "PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled", "PodResizePending",

@@ -6,15 +6,15 @@ Shares, quota and oom_score_adj follow Kubernetes' formulas.
 from collections.abc import Mapping
 from functools import lru_cache
 
-from control.api.formats import quantity
-from control.api.pods.qos import RESOURCES as COMPUTE
-from control.api.pods.qos import qos_class
-from control.api.pods.resources import container_total, enforced_limits, pod_requests
-from control.kubelet.decisions.state import Limits
+from knarr.control.api.formats import quantity
+from knarr.control.api.pods.qos import RESOURCES as COMPUTE
+from knarr.control.api.pods.qos import qos_class
+from knarr.control.api.pods.resources import container_total, enforced_limits, pod_requests
+from knarr.control.kubelet.decisions.state import Limits
 from knarr.linux.cpu_weight import SHARES_MAX, SHARES_MIN
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_pb2 import Quantity
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_pb2 import Quantity
 
 CPU_PERIOD_US = 100_000
 QUOTA_MIN_US = 1_000

@@ -7,13 +7,13 @@ Resources that the node cannot allocate remain only in the spec, as the desired 
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from control.api import meta
-from control.api.formats import quantity
-from control.api.pods.resources import Amounts, amounts, enforced_limits, has_pod_level, pod_requests, text_of
-from control.kubelet.decisions import qos
-from control.kubelet.decisions.state import Container, Limits, PodRuntime
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_pb2 import Quantity
+from knarr.control.api import meta
+from knarr.control.api.formats import quantity
+from knarr.control.api.pods.resources import Amounts, amounts, enforced_limits, has_pod_level, pod_requests, text_of
+from knarr.control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions.state import Container, Limits, PodRuntime
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_pb2 import Quantity
 
 FIELD_RESOURCES = ("cpu", "cpu", "memory")
 """The resource of each field of ``Limits``."""

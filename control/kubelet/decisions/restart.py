@@ -17,10 +17,10 @@ Only containers of the newest cycle can be triggers, so killing the others canno
 
 from collections.abc import Collection
 
-from control.api.pods.annotations import KEEP_COMPLETED
-from control.api.pods.restarts import RESTART_ALL, can_restart_all, rule_action, should_restart
-from control.kubelet.decisions.state import Container, PodRuntime
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.pods.annotations import KEEP_COMPLETED
+from knarr.control.api.pods.restarts import RESTART_ALL, can_restart_all, rule_action, should_restart
+from knarr.control.kubelet.decisions.state import Container, PodRuntime
+from knarr.protos.k8s import core_v1_pb2 as core
 
 BACKOFF_INITIAL_S = 10.0
 BACKOFF_MAX_S = 300.0

@@ -14,20 +14,20 @@ from typing import Any
 
 import grpc
 
-from control.api.pods.resources import amounts
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.decisions.restart import is_sidecar
-from control.kubelet.storage.records import read_record, write_record
+from knarr.control.api.pods.resources import amounts
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.decisions.restart import is_sidecar
+from knarr.control.kubelet.storage.records import read_record, write_record
 from knarr.linux.paths import Held
-from knarr.rpc.serving import new_server, open_channel, running
-from protos.cri import runtime_pb2 as cri
-from protos.deviceplugin import deviceplugin_pb2 as pb
-from protos.deviceplugin.deviceplugin_pb2_grpc import (
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.deviceplugin import deviceplugin_pb2 as pb
+from knarr.protos.deviceplugin.deviceplugin_pb2_grpc import (
     DevicePluginStub,
     RegistrationServicer,
     add_RegistrationServicer_to_server,
 )
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.rpc.serving import new_server, open_channel, running
 
 log = logging.getLogger(__name__)
 
@@ -164,7 +164,9 @@ class DevicePlugins(RegistrationServicer):
 
 def registration_error(request: pb.RegisterRequest) -> str:
     """The reason why a plugin cannot register, or "". Pure."""
-    from control.api.validation.resources import is_extended  # lazy: most nodes have no plugin, and validation is large
+    from knarr.control.api.validation.resources import (
+        is_extended,  # lazy: most nodes have no plugin, and validation is large
+    )
 
     if request.version != VERSION:
         return f'the plugin uses API version "{request.version}", but this kubelet supports {VERSION}'

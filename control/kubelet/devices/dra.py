@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from control.api.pods import devices
-from control.client import Client, errors
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.storage.csi.mounter import DriverError
-from control.kubelet.storage.csi.plugins import Plugins
-from control.kubelet.storage.records import read_record, write_record
+from knarr.control.api.pods import devices
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.storage.csi.mounter import DriverError
+from knarr.control.kubelet.storage.csi.plugins import Plugins
+from knarr.control.kubelet.storage.records import read_record, write_record
+from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.rpc.serving import open_channel
-from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from protos.dra import dra_pb2 as dra
-    from protos.k8s.resource_v1_pb2 import ResourceClaim
+    from knarr.protos.dra import dra_pb2 as dra
+    from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +72,7 @@ class Devices:
         return by_claim
 
     async def _claim(self, pod: core.Pod, name: str) -> "ResourceClaim":
-        from protos.k8s.resource_v1_pb2 import ResourceClaim
+        from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
 
         try:
             claim = await self._client.get(ResourceClaim, name, pod.metadata.namespace)
@@ -84,8 +84,8 @@ class Devices:
 
     async def _prepare(self, driver: str, claims: Mapping[str, Mapping[str, str]]) -> dict[str, list[dict[str, Any]]]:
         """A driver's response for each claim. Raises DriverError."""
-        from protos.dra import dra_pb2 as dra
-        from protos.dra.dra_pb2_grpc import DRAPluginStub
+        from knarr.protos.dra import dra_pb2 as dra
+        from knarr.protos.dra.dra_pb2_grpc import DRAPluginStub
 
         async with open_channel(f"unix://{self._endpoint(driver)}") as channel:
             request = dra.NodePrepareResourcesRequest(claims=[_message(claim) for claim in claims.values()])
@@ -125,8 +125,8 @@ class Devices:
             self._ready.pop(uid, None)
 
     async def _unprepare(self, driver: str, claims: list[Mapping[str, str]]) -> None:
-        from protos.dra import dra_pb2 as dra
-        from protos.dra.dra_pb2_grpc import DRAPluginStub
+        from knarr.protos.dra import dra_pb2 as dra
+        from knarr.protos.dra.dra_pb2_grpc import DRAPluginStub
 
         async with open_channel(f"unix://{self._endpoint(driver)}") as channel:
             request = dra.NodeUnprepareResourcesRequest(claims=[_message(claim) for claim in claims])
@@ -161,6 +161,6 @@ def _by_driver(claims: Mapping[str, Mapping[str, Any]]) -> dict[str, list[str]]:
 
 
 def _message(claim: Mapping[str, str]) -> "dra.Claim":
-    from protos.dra import dra_pb2 as dra
+    from knarr.protos.dra import dra_pb2 as dra
 
     return dra.Claim(namespace=claim["namespace"], uid=claim["uid"], name=claim["name"])

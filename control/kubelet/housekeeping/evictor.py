@@ -9,11 +9,12 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 
-from control.kubelet.config.settings import EvictionPolicy
-from control.kubelet.config.thresholds import DISK, SIGNALS, Threshold
-from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.decisions.eviction.pressure import Levels, State, evaluate, thresholds_met
-from control.kubelet.decisions.eviction.ranking import (
+from knarr.concurrency.clock import until_tick
+from knarr.control.kubelet.config.settings import EvictionPolicy
+from knarr.control.kubelet.config.thresholds import DISK, SIGNALS, Threshold
+from knarr.control.kubelet.cri.runtime import RuntimeCallError
+from knarr.control.kubelet.decisions.eviction.pressure import Levels, State, evaluate, thresholds_met
+from knarr.control.kubelet.decisions.eviction.ranking import (
     Disks,
     eviction_message,
     exceeded_limit,
@@ -21,12 +22,11 @@ from control.kubelet.decisions.eviction.ranking import (
     limits_storage,
     rank,
 )
-from control.kubelet.decisions.plan import Eviction, grace_of
-from control.kubelet.housekeeping.image_gc import ImageCollector, Warn
-from control.kubelet.housekeeping.signals import SignalReader
-from control.kubelet.housekeeping.usage_meter import UsageMeter
-from control.kubelet.worker import PodWorker
-from knarr.concurrency.clock import until_tick
+from knarr.control.kubelet.decisions.plan import Eviction, grace_of
+from knarr.control.kubelet.housekeeping.image_gc import ImageCollector, Warn
+from knarr.control.kubelet.housekeeping.signals import SignalReader
+from knarr.control.kubelet.housekeeping.usage_meter import UsageMeter
+from knarr.control.kubelet.worker import PodWorker
 
 log = logging.getLogger(__name__)
 

@@ -5,19 +5,19 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
-from control.kubelet.config.settings import Settings
-from control.kubelet.config.thresholds import DISK, MEMORY, PIDS
-from control.kubelet.housekeeping.evictor import Evictor
-from control.kubelet.housekeeping.image_gc import ImageCollector
-from control.kubelet.housekeeping.signals import SignalReader
-from control.kubelet.housekeeping.usage_meter import UsageMeter
-from control.kubelet.logs.paths import link_log, link_name
-from control.kubelet.logs.rotator import Rotator, RunningLog
-from control.kubelet.node.machine import Machine
-from control.kubelet.shared_state import Services
-from control.kubelet.worker import PodWorker
 from knarr.containers.leniencies import Leniency
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.config.settings import Settings
+from knarr.control.kubelet.config.thresholds import DISK, MEMORY, PIDS
+from knarr.control.kubelet.housekeeping.evictor import Evictor
+from knarr.control.kubelet.housekeeping.image_gc import ImageCollector
+from knarr.control.kubelet.housekeeping.signals import SignalReader
+from knarr.control.kubelet.housekeeping.usage_meter import UsageMeter
+from knarr.control.kubelet.logs.paths import link_log, link_name
+from knarr.control.kubelet.logs.rotator import Rotator, RunningLog
+from knarr.control.kubelet.node.machine import Machine
+from knarr.control.kubelet.shared_state import Services
+from knarr.control.kubelet.worker import PodWorker
+from knarr.protos.k8s import core_v1_pb2 as core
 
 TRANSITION_REASONS = {
     MEMORY: ("NodeHasSufficientMemory", "NodeHasInsufficientMemory"),

@@ -5,9 +5,9 @@ import logging
 import time
 from collections.abc import Callable
 
-from control.kubelet.config.settings import ImagePolicy
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.housekeeping.image_gc_policy import (
+from knarr.control.kubelet.config.settings import ImagePolicy
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.housekeeping.image_gc_policy import (
     Record,
     StoredImage,
     candidates,
@@ -16,8 +16,8 @@ from control.kubelet.housekeeping.image_gc_policy import (
     target_free_bytes,
     update_records,
 )
-from control.kubelet.housekeeping.signals import SignalReader
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.housekeeping.signals import SignalReader
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

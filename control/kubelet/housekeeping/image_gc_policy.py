@@ -7,8 +7,8 @@ name that did not come from a registry, because a built or loaded image may be t
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from control.kubelet.config.settings import ImagePolicy
-from control.kubelet.decisions.eviction.pressure import Level
+from knarr.control.kubelet.config.settings import ImagePolicy
+from knarr.control.kubelet.decisions.eviction.pressure import Level
 
 
 @dataclass(frozen=True)

@@ -5,11 +5,11 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.decisions.eviction.pressure import Level
-from control.kubelet.decisions.state import POD_UID
-from control.kubelet.node.machine import read_memory, read_processes
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.decisions.eviction.pressure import Level
+from knarr.control.kubelet.decisions.state import POD_UID
+from knarr.control.kubelet.node.machine import read_memory, read_processes
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

@@ -11,14 +11,14 @@ import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from control.kubelet.cri import cgroups
-from control.kubelet.cri.runtime import Runtime
-from control.kubelet.decisions import qos
-from control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
-from control.kubelet.decisions.state import CONTAINER_NAME, POD_UID
-from control.kubelet.shared_state import PodState
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.cri import cgroups
+from knarr.control.kubelet.cri.runtime import Runtime
+from knarr.control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
+from knarr.control.kubelet.decisions.state import CONTAINER_NAME, POD_UID
+from knarr.control.kubelet.shared_state import PodState
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

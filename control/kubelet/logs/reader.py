@@ -9,10 +9,10 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from control.kubelet.logs.rotation_plan import rotated_files
 from knarr.concurrency.tasks import in_thread
 from knarr.containers.crilog import BLOCK, STREAMS, Formatter, parse, stamp_ns
 from knarr.containers.logreader import LogReader
+from knarr.control.kubelet.logs.rotation_plan import rotated_files
 
 FOLLOW_S = 0.1
 """Polling interval of a followed file, seconds."""

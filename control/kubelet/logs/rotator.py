@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from control.kubelet.config.settings import LogPolicy
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.logs.rotation_plan import Rotation, plan_rotation
 from knarr.concurrency.tasks import in_thread
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.config.settings import LogPolicy
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.logs.rotation_plan import Rotation, plan_rotation
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

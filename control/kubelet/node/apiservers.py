@@ -4,10 +4,10 @@ import logging
 from collections.abc import Collection
 from pathlib import Path
 
-from control.api.cluster.apiservers import KEY, LAN, NAME, NAMESPACE
-from control.client import Client, Informer
+from knarr.control.api.cluster.apiservers import KEY, LAN, NAME, NAMESPACE
+from knarr.control.client import Client, Informer
+from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.storage.files import replace_file
-from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -14,11 +14,11 @@ from pathlib import Path
 
 from cryptography import x509
 
-from control.api.security import nodecertificates
-from control.client import Client, errors
 from knarr.concurrency import clock
+from knarr.control.api.security import nodecertificates
+from knarr.control.client import Client, errors
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from knarr.storage.files import replace_file
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 log = logging.getLogger(__name__)
 

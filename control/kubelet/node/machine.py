@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from control.api.formats import quantity
-from control.kubelet.decisions.hugepages import read_hugepages
+from knarr.control.api.formats import quantity
+from knarr.control.kubelet.decisions.hugepages import read_hugepages
 from knarr.linux import procfs
 from knarr.linux.architecture import architecture
 

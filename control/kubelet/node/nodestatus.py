@@ -12,21 +12,29 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from control.api import meta
-from control.api.cluster.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, ROOTLESS, TUNNEL, VERSION_SUFFIX
-from control.api.formats import quantity, times
-from control.client import Client, errors
-from control.kubelet.config.thresholds import DISK, MEMORY, PIDS
-from control.kubelet.cri.podnetwork import PodNetwork
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
-from control.kubelet.decisions.hugepages import PREFIX
-from control.kubelet.node.machine import Machine
 from knarr.concurrency.clock import until_tick
+from knarr.control.api import meta
+from knarr.control.api.cluster.nodes import (
+    LEASE_NAMESPACE,
+    MACHINE,
+    RELEASE,
+    RESTRICTED,
+    ROOTLESS,
+    TUNNEL,
+    VERSION_SUFFIX,
+)
+from knarr.control.api.formats import quantity, times
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.config.thresholds import DISK, MEMORY, PIDS
+from knarr.control.kubelet.cri.podnetwork import PodNetwork
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
+from knarr.control.kubelet.decisions.hugepages import PREFIX
+from knarr.control.kubelet.node.machine import Machine
 from knarr.installation.release import KUBERNETES_MINOR
 from knarr.linux.privileges import PRIVILEGES
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.coordination_v1_pb2 import Lease
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
 log = logging.getLogger(__name__)
 

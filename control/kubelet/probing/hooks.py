@@ -4,13 +4,13 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.probing.http import Http
-from control.kubelet.probing.loopback import from_node
-from control.kubelet.probing.probes import http_headers, http_url, port_number
-from control.relay import http_error
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.probing.http import Http
+from knarr.control.kubelet.probing.loopback import from_node
+from knarr.control.kubelet.probing.probes import http_headers, http_url, port_number
+from knarr.control.relay import http_error
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from knarr.containers.stop_plan import PreStop

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
-from control.kubelet.probing.http import Http
+from knarr.control.kubelet.probing.http import Http
 from knarr.linux import netns, resolver
 
 T = TypeVar("T")

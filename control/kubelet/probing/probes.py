@@ -16,19 +16,19 @@ from dataclasses import dataclass, replace
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from control.api import meta
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from control.kubelet.decisions.env import probe_command
-from control.kubelet.decisions.plan import ProbeState
-from control.kubelet.decisions.state import Container
-from control.kubelet.probing import redirects
-from control.kubelet.probing.http import Http
-from control.kubelet.probing.loopback import from_node
-from control.relay import http_error
 from knarr.concurrency.tasks import start_task
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.intstr_pb2 import IntOrString
+from knarr.control.api import meta
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.decisions.env import probe_command
+from knarr.control.kubelet.decisions.plan import ProbeState
+from knarr.control.kubelet.decisions.state import Container
+from knarr.control.kubelet.probing import redirects
+from knarr.control.kubelet.probing.http import Http
+from knarr.control.kubelet.probing.loopback import from_node
+from knarr.control.relay import http_error
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.intstr_pb2 import IntOrString
 
 log = logging.getLogger(__name__)
 

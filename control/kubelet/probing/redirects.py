@@ -7,7 +7,7 @@ Source: Kubernetes' kubelet (pkg/probe/http), on Go's HTTP client.
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from control.kubelet.probing.http import Http
+from knarr.control.kubelet.probing.http import Http
 
 FOLLOWED = (301, 302, 303, 307, 308)
 REDIRECTS_MAX = 10

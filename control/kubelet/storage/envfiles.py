@@ -9,9 +9,9 @@ import stat
 from collections.abc import Mapping
 from pathlib import Path
 
-from control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.linux.paths import Held, openat2
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 BYTES_MAX = 1 << 20
 

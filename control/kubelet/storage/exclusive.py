@@ -9,8 +9,8 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
-from control.api.storage.claims import READ_WRITE_ONCE_POD
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.storage.claims import READ_WRITE_ONCE_POD
+from knarr.protos.k8s import core_v1_pb2 as core
 
 HELD = "exclusive-volumes"
 

@@ -8,11 +8,11 @@ import shutil
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from control.api.storage import claims
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.storage.mounts import mount_points_in
+from knarr.control.api.storage import claims
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.storage.mounts import mount_points_in
 from knarr.processes import subprocesses
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 MOUNT_S = 60.0
 Claimed = Mapping[str, core.PersistentVolume | None]

@@ -9,17 +9,17 @@ import logging
 from contextlib import suppress
 from pathlib import Path
 
-from control.api import meta
-from control.api.cluster.events import reference_to
-from control.api.storage import claims
-from control.client import Client, Informer, WorkQueue, errors
-from control.client.events import EventRecorder
-from control.kubelet.storage.cloning import clone_directory
 from knarr.concurrency.tasks import in_thread
+from knarr.control.api import meta
+from knarr.control.api.cluster.events import reference_to
+from knarr.control.api.storage import claims
+from knarr.control.client import Client, Informer, WorkQueue, errors
+from knarr.control.client.events import EventRecorder
+from knarr.control.kubelet.storage.cloning import clone_directory
 from knarr.linux.trees import remove_tree
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 from knarr.storage.files import make_directory, sync_directory
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import StorageClass
 
 log = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.storage.mounts import bind, unmount
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.storage.mounts import bind, unmount
 from knarr.linux.constants import RESOLVE_BENEATH, RESOLVE_NO_MAGICLINKS
 from knarr.linux.paths import openat2
 

@@ -1,10 +1,10 @@
 """Requests tokens for a pod's service account from the API server."""
 
-from control.client import Client, errors
-from control.kubelet.authorizer_lag import when_authorized
-from control.kubelet.decisions.env import ConfigError
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.authorizer_lag import when_authorized
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest
 
 
 async def request_token(client: Client, pod: core.Pod, audience: str, lifetime_s: int) -> TokenRequest:

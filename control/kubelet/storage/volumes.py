@@ -15,21 +15,21 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from control.api.formats import quantity
-from control.api.pods.references import containers_of
-from control.api.storage import claims
-from control.kubelet.decisions import hugepages, qos
-from control.kubelet.decisions.cri_config import fqdn_of
-from control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
-from control.kubelet.decisions.hostpaths import relocate
-from control.kubelet.storage import exclusive
-from control.kubelet.storage.csi.ownership import group_of
-from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
-from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
-from control.kubelet.userns import shift_of
+from knarr.control.api.formats import quantity
+from knarr.control.api.pods.references import containers_of
+from knarr.control.api.storage import claims
+from knarr.control.kubelet.decisions import hugepages, qos
+from knarr.control.kubelet.decisions.cri_config import fqdn_of
+from knarr.control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
+from knarr.control.kubelet.decisions.hostpaths import relocate
+from knarr.control.kubelet.storage import exclusive
+from knarr.control.kubelet.storage.csi.ownership import group_of
+from knarr.control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
+from knarr.control.kubelet.storage.subpaths import bind_subpath, release_subpaths
+from knarr.control.kubelet.userns import shift_of
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from control.scheduler.devices.inventory import Counters, Inventory, Key, PoolDevice
-from control.scheduler.devices.selection import attribute_of, has_capacity, satisfies, tolerates
-from protos.k8s import resource_v1_pb2 as resource
+from knarr.control.scheduler.devices.inventory import Counters, Inventory, Key, PoolDevice
+from knarr.control.scheduler.devices.selection import attribute_of, has_capacity, satisfies, tolerates
+from knarr.protos.k8s import resource_v1_pb2 as resource
 
 STEPS_MAX = 20_000
 """How many devices the search tries before it gives up."""

@@ -4,15 +4,15 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from control.api import meta
-from control.api.pods import devices
-from control.client import Client, Informer, errors
-from control.client.informer import latest
-from control.client.lazy import LazyInformers
-from control.scheduler.devices.claims import PodClaims, pod_claims_of, taken_by
-from control.scheduler.devices.inventory import Inventory, inventory_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_v1_pb2 import AllocationResult, DeviceClass, ResourceClaim, ResourceSlice
+from knarr.control.api import meta
+from knarr.control.api.pods import devices
+from knarr.control.client import Client, Informer, errors
+from knarr.control.client.informer import latest
+from knarr.control.client.lazy import LazyInformers
+from knarr.control.scheduler.devices.claims import PodClaims, pod_claims_of, taken_by
+from knarr.control.scheduler.devices.inventory import Inventory, inventory_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_v1_pb2 import AllocationResult, DeviceClass, ResourceClaim, ResourceSlice
 
 
 class DeviceBinder:

@@ -3,14 +3,14 @@
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from control.api import meta
-from control.api.formats import selectors, times
-from control.api.pods import devices
-from control.scheduler.devices.allocation import CannotAllocate, Choice, allocate, applies_to
-from control.scheduler.devices.inventory import Inventory, Key
-from control.scheduler.devices.selection import SelectorFailed
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import resource_v1_pb2 as resource
+from knarr.control.api import meta
+from knarr.control.api.formats import selectors, times
+from knarr.control.api.pods import devices
+from knarr.control.scheduler.devices.allocation import CannotAllocate, Choice, allocate, applies_to
+from knarr.control.scheduler.devices.inventory import Inventory, Key
+from knarr.control.scheduler.devices.selection import SelectorFailed
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import resource_v1_pb2 as resource
 
 ClassOf = Callable[[str], resource.DeviceClass | None]
 

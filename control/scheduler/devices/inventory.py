@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from control.api.formats import quantity, selectors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import resource_v1_pb2 as resource
+from knarr.control.api.formats import quantity, selectors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import resource_v1_pb2 as resource
 
 Key = tuple[str, str, str]
 """(driver, pool, device)"""

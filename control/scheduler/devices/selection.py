@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any
 
-from control.api.formats import quantity, semver
-from control.scheduler.devices.inventory import PoolDevice
-from protos.k8s import resource_v1_pb2 as resource
+from knarr.control.api.formats import quantity, semver
+from knarr.control.scheduler.devices.inventory import PoolDevice
+from knarr.protos.k8s import resource_v1_pb2 as resource
 
 BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 
@@ -23,8 +23,8 @@ def satisfies(offered: PoolDevice, expressions: tuple[str, ...]) -> bool:
     """Whether all expressions hold for the device. Cached, since it is called for every node. Raises SelectorFailed."""
     if not expressions:
         return True
-    from control.api.cel.budget import ExpressionError
-    from control.api.cel.program import evaluate
+    from knarr.control.api.cel.budget import ExpressionError
+    from knarr.control.api.cel.program import evaluate
 
     variables = {"device": _to_cel_value(offered)}
     for text in expressions:
@@ -41,8 +41,8 @@ def satisfies(offered: PoolDevice, expressions: tuple[str, ...]) -> bool:
 
 def _to_cel_value(offered: PoolDevice) -> dict[str, Any]:
     """The device as an expression sees it: attributes and capacities by domain. A domain that it lacks is empty."""
-    from control.api.cel.library.kubernetes import quantity_of, version_of
-    from control.api.cel.values import LazyMap
+    from knarr.control.api.cel.library.kubernetes import quantity_of, version_of
+    from knarr.control.api.cel.values import LazyMap
 
     driver, device = offered.key[0], offered.device
     attributes, capacities = LazyMap(lambda _: {}), LazyMap(lambda _: {})

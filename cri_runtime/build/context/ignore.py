@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.errors import BuildError
 from knarr.formats.text import decode_text
 
 DOCKERIGNORE = ".dockerignore"

@@ -10,8 +10,8 @@ import tarfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from cri_runtime.build.context.ignore import Ignore
-from cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.context.ignore import Ignore
+from knarr.cri_runtime.build.errors import BuildError
 
 CHUNK_BYTES = 1 << 18
 _TAR_MAGIC_AT = 257

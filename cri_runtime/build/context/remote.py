@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import IO, cast
 
-from cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.errors import BuildError
 
 _GIT = re.compile(r"(?:git|ssh)://|[\w.-]+@[\w.-]+:|github\.com/|https?://[^#?]+\.git(?:[#?]|\Z)")
 _TIMEOUT_S = 60
@@ -31,8 +31,8 @@ def clone(context: str, opened: ExitStack) -> Path:
     BuildError."""
     import asyncio
 
-    from cri_runtime.build.git import clone as fetch
-    from cri_runtime.build.git import parse_repository
+    from knarr.cri_runtime.build.git import clone as fetch
+    from knarr.cri_runtime.build.git import parse_repository
 
     if context.startswith("github.com/"):
         address, mark, rest = f"https://{context}".partition("#")

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api import (
+from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine.api import (
     build,
     containers,
     files,
@@ -24,7 +25,7 @@ from cri_runtime.engine.api import (
     system,
     volumes,
 )
-from cri_runtime.engine.api.httputils import (
+from knarr.cri_runtime.engine.api.httputils import (
     ENGINE,
     NEWEST,
     OLDEST,
@@ -35,9 +36,8 @@ from cri_runtime.engine.api.httputils import (
     version_of,
     warnings_of,
 )
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, NotModified, to_engine_error
-from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, NotModified, to_engine_error
 from knarr.formats.redaction import redact
 from knarr.storage.disk_reserve import make_room
 

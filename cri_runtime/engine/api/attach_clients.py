@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 
 from aiohttp import web
 
-from cri_runtime.engine.api.httputils import MULTIPLEXED, RAW, hijack, version_of
+from knarr.cri_runtime.engine.api.httputils import MULTIPLEXED, RAW, hijack, version_of
 from knarr.processes.subprocesses import wait_readable
 
 CHUNK_BYTES = 32 << 10

@@ -8,7 +8,8 @@ from typing import TypeVar
 
 from aiohttp import web
 
-from cri_runtime.engine.api.httputils import (
+from knarr.containers.docker_responses import ErrorDetail, JsonMessage
+from knarr.cri_runtime.engine.api.httputils import (
     HijackedResponse,
     JsonLinesResponse,
     bool_param,
@@ -20,15 +21,14 @@ from cri_runtime.engine.api.httputils import (
     json_response,
     warnings_of,
 )
-from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
-from cri_runtime.engine.go_json import decode
-from cri_runtime.engine.images.names import new_name
-from cri_runtime.engine.images.registries import decode_auth_header, logins_of, platform_of
-from cri_runtime.engine.model.request_types import BuildOutput
-from cri_runtime.images.errors import ImageError
-from knarr.containers.docker_responses import ErrorDetail, JsonMessage
+from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
+from knarr.cri_runtime.engine.go_json import decode
+from knarr.cri_runtime.engine.images.names import new_name
+from knarr.cri_runtime.engine.images.registries import decode_auth_header, logins_of, platform_of
+from knarr.cri_runtime.engine.model.request_types import BuildOutput
+from knarr.cri_runtime.images.errors import ImageError
 from knarr.formats.redaction import redact
-from protos.knarr import images_pb2 as pb
+from knarr.protos.knarr import images_pb2 as pb
 
 T = TypeVar("T")
 
@@ -68,13 +68,13 @@ async def _build(request: web.Request, lines: JsonLinesResponse) -> None:
         raise BadRequest(f"invalid version {version}")
     outputs = _json(request, "outputs", list[BuildOutput]) or []
     if version == "2":
-        from cri_runtime.engine.build.buildkit import http_build
+        from knarr.cri_runtime.engine.build.buildkit import http_build
 
         session_id = query.get("session", "")
         return await http_build.build(
             engine, start, remote, body, session_id, outputs, warnings_of(request), lines.send
         )
-    from cri_runtime.engine.build import classic
+    from knarr.cri_runtime.engine.build import classic
 
     if outputs:
         discarded_input(request).append("outputs")
@@ -136,7 +136,7 @@ async def cancel(request: web.Request) -> web.Response:
 @routes.post("/build/prune")
 async def prune(request: web.Request) -> web.Response:
     """Remove entries of the build cache."""
-    from cri_runtime.engine.build import cache
+    from knarr.cri_runtime.engine.build import cache
 
     filters = filters_of(request, cache.PRUNE_FILTERS)
     pruning = cache.PruneOptions(
@@ -154,7 +154,7 @@ async def prune(request: web.Request) -> web.Response:
 @routes.post("/session")
 async def session(request: web.Request) -> web.StreamResponse:
     """Hijack the connection for a BuildKit session."""
-    from cri_runtime.engine.build.buildkit.session import serve_session
+    from knarr.cri_runtime.engine.build.buildkit.session import serve_session
 
     _check_upgrade(request)
     async with hijack(request) as (reader, writer):
@@ -165,7 +165,7 @@ async def session(request: web.Request) -> web.StreamResponse:
 @routes.post("/grpc")
 async def grpc(request: web.Request) -> web.StreamResponse:
     """Hijack the connection for BuildKit's gRPC services."""
-    from cri_runtime.engine.build.buildkit.control import serve
+    from knarr.cri_runtime.engine.build.buildkit.control import serve
 
     _check_upgrade(request)
     async with hijack(request) as (reader, writer):

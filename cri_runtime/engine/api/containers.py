@@ -6,8 +6,8 @@ from contextlib import aclosing, suppress
 
 from aiohttp import web
 
-from cri_runtime.engine import events
-from cri_runtime.engine.api.httputils import (
+from knarr.cri_runtime.engine import events
+from knarr.cri_runtime.engine.api.httputils import (
     JsonLinesResponse,
     body_of,
     bool_param,
@@ -20,19 +20,19 @@ from cri_runtime.engine.api.httputils import (
     no_content,
     warnings_of,
 )
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest, Conflict, NotFound, Unsupported
-from cri_runtime.engine.filters import Filters, parse_time
-from cri_runtime.engine.go_json import decode
-from cri_runtime.engine.model import settings, views
-from cri_runtime.engine.model.docker_types import Config
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.model.request_types import ContainerCreate, ContainerUpdate
-from cri_runtime.engine.networks.endpoints import unsupported_options
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound, Unsupported
+from knarr.cri_runtime.engine.filters import Filters, parse_time
+from knarr.cri_runtime.engine.go_json import decode
+from knarr.cri_runtime.engine.model import settings, views
+from knarr.cri_runtime.engine.model.docker_types import Config
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.model.request_types import ContainerCreate, ContainerUpdate
+from knarr.cri_runtime.engine.networks.endpoints import unsupported_options
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import images_pb2
+from knarr.protos.knarr.pods_pb2 import ContainerLayout, InspectContainerRequest
 from knarr.rpc.blocking_client import CallFailed
-from protos.cri import runtime_pb2 as cri
-from protos.knarr import images_pb2
-from protos.knarr.pods_pb2 import ContainerLayout, InspectContainerRequest
 
 routes = web.RouteTableDef()
 

@@ -7,9 +7,9 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from cri_runtime.engine.api.httputils import bool_param, container_of, engine_of, json_response
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.streams.files import clean_path, stat_of, stream_archive
+from knarr.cri_runtime.engine.api.httputils import bool_param, container_of, engine_of, json_response
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.streams.files import clean_path, stat_of, stream_archive
 
 routes = web.RouteTableDef()
 

@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 
 from aiohttp import web
 
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest, discard_warning
-from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.go_json import decode, discarded_fields
-from cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import BadRequest, discard_warning
+from knarr.cri_runtime.engine.filters import Filters
+from knarr.cri_runtime.engine.go_json import decode, discarded_fields
+from knarr.cri_runtime.engine.model.record import Container
 from knarr.streams.transport import LosslessProtocol
 
 T = TypeVar("T")

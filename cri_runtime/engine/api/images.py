@@ -4,7 +4,8 @@ from collections.abc import AsyncIterator
 
 from aiohttp import web
 
-from cri_runtime.engine.api.httputils import (
+from knarr.containers.docker_responses import JsonMessage
+from knarr.cri_runtime.engine.api.httputils import (
     JsonLinesResponse,
     body_of,
     bool_param,
@@ -15,14 +16,13 @@ from cri_runtime.engine.api.httputils import (
     version_of,
     warnings_of,
 )
-from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
-from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.images import archives, listing, names, registries
-from cri_runtime.engine.model.docker_types import Config
-from cri_runtime.engine.model.request_types import AuthConfig
-from knarr.containers.docker_responses import JsonMessage
+from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
+from knarr.cri_runtime.engine.filters import Filters
+from knarr.cri_runtime.engine.images import archives, listing, names, registries
+from knarr.cri_runtime.engine.model.docker_types import Config
+from knarr.cri_runtime.engine.model.request_types import AuthConfig
 from knarr.formats.redaction import redact
-from protos.knarr import images_pb2 as pb
+from knarr.protos.knarr import images_pb2 as pb
 
 routes = web.RouteTableDef()
 _CHUNK_BYTES = 1 << 20

@@ -2,7 +2,8 @@
 
 from aiohttp import web
 
-from cri_runtime.engine.api.httputils import (
+from knarr.concurrency.tasks import shielded
+from knarr.cri_runtime.engine.api.httputils import (
     body_of,
     container_of,
     discarded_input,
@@ -13,14 +14,13 @@ from cri_runtime.engine.api.httputils import (
     version_of,
     warnings_of,
 )
-from cri_runtime.engine.errors import BadRequest, NotFound
-from cri_runtime.engine.model.request_types import NetworkConnect, NetworkCreate, NetworkDisconnect
-from cri_runtime.engine.model.response_types import JsonObject
-from cri_runtime.engine.model.views import timestamp
-from cri_runtime.engine.networks import endpoints
-from cri_runtime.engine.networks.definition import Network, unsupported_settings
-from cri_runtime.engine.networks.networks import Networks
-from knarr.concurrency.tasks import shielded
+from knarr.cri_runtime.engine.errors import BadRequest, NotFound
+from knarr.cri_runtime.engine.model.request_types import NetworkConnect, NetworkCreate, NetworkDisconnect
+from knarr.cri_runtime.engine.model.response_types import JsonObject
+from knarr.cri_runtime.engine.model.views import timestamp
+from knarr.cri_runtime.engine.networks import endpoints
+from knarr.cri_runtime.engine.networks.definition import Network, unsupported_settings
+from knarr.cri_runtime.engine.networks.networks import Networks
 
 routes = web.RouteTableDef()
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.errors import BadRequest
 
 _ATTACH = "detachKeys logs stream stdin stdout stderr"
 SUPPORTED = {

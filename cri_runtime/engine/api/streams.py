@@ -4,8 +4,8 @@ from contextlib import aclosing, suppress
 
 from aiohttp import web
 
-from cri_runtime.engine.api.attach_clients import WebSocketClient, content_type, frame, hijack_client
-from cri_runtime.engine.api.httputils import (
+from knarr.cri_runtime.engine.api.attach_clients import WebSocketClient, content_type, frame, hijack_client
+from knarr.cri_runtime.engine.api.httputils import (
     HijackedResponse,
     JsonLinesResponse,
     body_of,
@@ -15,15 +15,15 @@ from cri_runtime.engine.api.httputils import (
     int_param,
     json_response,
 )
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.filters import parse_time
-from cri_runtime.engine.model.docker_types import ExecConfig
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.model.request_types import ExecStart
-from cri_runtime.engine.streams import execs
-from cri_runtime.engine.streams.client_io import OutputBuffer, parse_keys
-from cri_runtime.engine.streams.logs import LogOptions, details_of
-from cri_runtime.engine.streams.streams import AttachOptions
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.filters import parse_time
+from knarr.cri_runtime.engine.model.docker_types import ExecConfig
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.model.request_types import ExecStart
+from knarr.cri_runtime.engine.streams import execs
+from knarr.cri_runtime.engine.streams.client_io import OutputBuffer, parse_keys
+from knarr.cri_runtime.engine.streams.logs import LogOptions, details_of
+from knarr.cri_runtime.engine.streams.streams import AttachOptions
 from knarr.streams.channels import STDERR, STDOUT
 
 routes = web.RouteTableDef()

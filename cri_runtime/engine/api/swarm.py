@@ -2,8 +2,8 @@
 
 from aiohttp import web
 
-from cri_runtime.engine.api.httputils import json_response
-from cri_runtime.engine.errors import NotFound, Unavailable, Unsupported
+from knarr.cri_runtime.engine.api.httputils import json_response
+from knarr.cri_runtime.engine.errors import NotFound, Unavailable, Unsupported
 
 routes = web.RouteTableDef()
 

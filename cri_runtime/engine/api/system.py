@@ -9,24 +9,24 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from cri_runtime.cgroups import detect
-from cri_runtime.engine.api.containers import sizes
-from cri_runtime.engine.api.httputils import NEWEST, OLDEST, engine_of, json_response, version_of
-from cri_runtime.engine.build import cache
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.images import listing
-from cri_runtime.engine.model import views
-from cri_runtime.engine.model.response_types import JsonObject
-from cri_runtime.engine.model.settings import LOG_DRIVERS
-from cri_runtime.images.oci.manifest import Platform
 from knarr.containers import single_id
 from knarr.containers.docker_responses import BuildCacheRecord
+from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.engine.api.containers import sizes
+from knarr.cri_runtime.engine.api.httputils import NEWEST, OLDEST, engine_of, json_response, version_of
+from knarr.cri_runtime.engine.build import cache
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.filters import Filters
+from knarr.cri_runtime.engine.images import listing
+from knarr.cri_runtime.engine.model import views
+from knarr.cri_runtime.engine.model.response_types import JsonObject
+from knarr.cri_runtime.engine.model.settings import LOG_DRIVERS
+from knarr.cri_runtime.images.oci.manifest import Platform
 from knarr.installation.release import release
 from knarr.linux import forwarding
 from knarr.linux.privileges import PRIVILEGES
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 routes = web.RouteTableDef()
 

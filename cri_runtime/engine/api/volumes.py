@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from cri_runtime.engine.api.httputils import (
+from knarr.cri_runtime.engine.api.httputils import (
     body_of,
     bool_param,
     engine_of,
@@ -14,8 +14,8 @@ from cri_runtime.engine.api.httputils import (
     version_of,
     warnings_of,
 )
-from cri_runtime.engine.errors import Conflict, NotFound, Unsupported
-from cri_runtime.engine.model.request_types import VolumeCreate
+from knarr.cri_runtime.engine.errors import Conflict, NotFound, Unsupported
+from knarr.cri_runtime.engine.model.request_types import VolumeCreate
 
 routes = web.RouteTableDef()
 

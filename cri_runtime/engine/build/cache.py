@@ -6,10 +6,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import product
 
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.filters import Filters, regex_search
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.filters import Filters, regex_search
+from knarr.protos.knarr import images_pb2 as pb
 
 FIELDS = ("id", "parent", "type", "description", "inuse", "shared", "private")
 PRUNE_FILTERS = (*FIELDS, "until", "unused-for", "label", "label!")

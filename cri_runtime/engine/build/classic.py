@@ -6,14 +6,14 @@ Clients parse this output: "Step 1/3 : ", "Successfully built ID", and the error
 from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import ExitStack, aclosing
 
-from cri_runtime.engine.build import builder
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import EngineError
-from cri_runtime.engine.images.names import publish_tags
-from cri_runtime.images.docker_format import familiar
 from knarr.containers.docker_responses import JsonMessage
+from knarr.cri_runtime.engine.build import builder
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import EngineError
+from knarr.cri_runtime.engine.images.names import publish_tags
+from knarr.cri_runtime.images.docker_format import familiar
+from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
-from protos.knarr import images_pb2 as pb
 
 _RED, _PLAIN = "\x1b[91m", "\x1b[0m"
 

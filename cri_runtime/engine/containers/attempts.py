@@ -11,24 +11,24 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from cri_runtime.engine.errors import BadRequest, NotFound
-from cri_runtime.engine.model import keep_id, translate
-from cri_runtime.engine.model.mounts import is_engine_socket, with_shm
-from cri_runtime.engine.model.record import Attempt, Container, Mount
-from cri_runtime.engine.model.settings import SHARED_MODES, security_options
-from cri_runtime.engine.model.translate import SandboxConnections
-from cri_runtime.engine.networks.networks import Networks
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.volumes import Volumes
-from cri_runtime.pod import extensions
-from cri_runtime.pod.rootfs import fill_volumes
-from cri_runtime.pod.users import read_from_layers
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine.errors import BadRequest, NotFound
+from knarr.cri_runtime.engine.model import keep_id, translate
+from knarr.cri_runtime.engine.model.mounts import is_engine_socket, with_shm
+from knarr.cri_runtime.engine.model.record import Attempt, Container, Mount
+from knarr.cri_runtime.engine.model.settings import SHARED_MODES, security_options
+from knarr.cri_runtime.engine.model.translate import SandboxConnections
+from knarr.cri_runtime.engine.networks.networks import Networks
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.volumes import Volumes
+from knarr.cri_runtime.pod import extensions
+from knarr.cri_runtime.pod.rootfs import fill_volumes
+from knarr.cri_runtime.pod.users import read_from_layers
 from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.mount import mount, umount2
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import make_directory, replace_file
-from protos.cri import runtime_pb2 as cri
 
 RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
 """The default mount flags of a tmpfs, keyed by the option that clears each flag."""

@@ -13,34 +13,34 @@ from functools import cached_property
 from pathlib import Path
 from typing import cast
 
-from cri_runtime.cgroups import detect
-from cri_runtime.engine import own_socket, stored
-from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
-from cri_runtime.engine.containers.journal import Journal, JournalEntry
-from cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
-from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
-from cri_runtime.engine.events import Events
-from cri_runtime.engine.model import keep_id, legacy_format, record, settings, support, translate
-from cri_runtime.engine.model.docker_types import (
+from knarr.concurrency.tasks import in_thread, shielded
+from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.engine import own_socket, stored
+from knarr.cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
+from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
+from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound
+from knarr.cri_runtime.engine.events import Events
+from knarr.cri_runtime.engine.model import keep_id, legacy_format, record, settings, support, translate
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     Endpoint,
     HostConfig,
     OciImage,
 )
-from cri_runtime.engine.model.mounts import MountRequest, requested_mounts
-from cri_runtime.engine.model.names import check_name, random_name
-from cri_runtime.engine.model.record import Attempt, Container, Document, Mount
-from cri_runtime.engine.model.request_types import ContainerUpdate
-from cri_runtime.engine.model.restarts import check_policy, has_policy
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.volumes import ANONYMOUS
-from cri_runtime.pod.extensions import CONTAINER, is_restartable
-from cri_runtime.pod.keep_id import host_ids
-from knarr.concurrency.tasks import in_thread, shielded
+from knarr.cri_runtime.engine.model.mounts import MountRequest, requested_mounts
+from knarr.cri_runtime.engine.model.names import check_name, random_name
+from knarr.cri_runtime.engine.model.record import Attempt, Container, Document, Mount
+from knarr.cri_runtime.engine.model.request_types import ContainerUpdate
+from knarr.cri_runtime.engine.model.restarts import check_policy, has_policy
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.volumes import ANONYMOUS
+from knarr.cri_runtime.pod.extensions import CONTAINER, is_restartable
+from knarr.cri_runtime.pod.keep_id import host_ids
 from knarr.linux.privileges import PRIVILEGES
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import images_pb2
 from knarr.rpc.blocking_client import CallFailed
-from protos.cri import runtime_pb2 as cri
-from protos.knarr import images_pb2
 
 log = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ removes no other container, even one that looks incomplete, because a container 
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from cri_runtime.engine import stored
+from knarr.cri_runtime.engine import stored
 from knarr.storage.files import make_directory, remove_durably, replace_file
 from knarr.storage.stored_records import from_stored
 

@@ -46,10 +46,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Protocol
 
-from cri_runtime.cgroups import detect
-from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
-from cri_runtime.engine.containers.journal import Journal, JournalEntry
-from cri_runtime.engine.errors import (
+from knarr.concurrency.tasks import run_all, shielded
+from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
+from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
+from knarr.cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
     Conflict,
@@ -59,19 +60,18 @@ from cri_runtime.engine.errors import (
     Unsupported,
     to_engine_error,
 )
-from cri_runtime.engine.events import Events
-from cri_runtime.engine.model import restarts
-from cri_runtime.engine.model.record import Container, Mount
-from cri_runtime.engine.model.settings import parse_signal
-from cri_runtime.engine.model.start_errors import CANNOT_START, container_error
-from cri_runtime.engine.model.translate import stop_timeout_s
-from cri_runtime.engine.runtime import Process, Runtime
-from cri_runtime.pod.lifecycle import LOST_CODE
-from knarr.concurrency.tasks import run_all, shielded
+from knarr.cri_runtime.engine.events import Events
+from knarr.cri_runtime.engine.model import restarts
+from knarr.cri_runtime.engine.model.record import Container, Mount
+from knarr.cri_runtime.engine.model.settings import parse_signal
+from knarr.cri_runtime.engine.model.start_errors import CANNOT_START, container_error
+from knarr.cri_runtime.engine.model.translate import stop_timeout_s
+from knarr.cri_runtime.engine.runtime import Process, Runtime
+from knarr.cri_runtime.pod.lifecycle import LOST_CODE
 from knarr.linux import compat
 from knarr.linux.trees import remove_tree
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc.blocking_client import CallFailed
-from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

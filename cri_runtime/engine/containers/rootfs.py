@@ -4,7 +4,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 
-from cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.linux.paths import Held
 
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC

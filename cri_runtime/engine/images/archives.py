@@ -4,20 +4,20 @@ import json
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest, Conflict
-from cri_runtime.engine.images.names import find, publish, publish_tags, reference_of, replicate
-from cri_runtime.engine.model import settings
-from cri_runtime.engine.model.docker_types import (
-    Config,
-)
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.runtime import runtime_paths
-from cri_runtime.images.docker_format import familiar
 from knarr.concurrency.tasks import shielded
 from knarr.containers.docker_responses import JsonMessage
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict
+from knarr.cri_runtime.engine.images.names import find, publish, publish_tags, reference_of, replicate
+from knarr.cri_runtime.engine.model import settings
+from knarr.cri_runtime.engine.model.docker_types import (
+    Config,
+)
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.runtime import runtime_paths
+from knarr.cri_runtime.images.docker_format import familiar
 from knarr.formats.redaction import redact
-from protos.knarr import images_pb2 as pb
+from knarr.protos.knarr import images_pb2 as pb
 
 
 async def commit(engine: Engine, container: Container, new: pb.NewImage, config: Config, pause: bool) -> str:

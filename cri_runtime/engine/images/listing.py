@@ -4,16 +4,16 @@ import json
 from collections import Counter
 from functools import partial
 
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest, NotFound
-from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.images.names import find, inspect, report_removal
-from cri_runtime.engine.model.response_types import JsonObject
-from cri_runtime.engine.model.views import timestamp
-from cri_runtime.images.docker_format import document_of, familiar, filter_images
-from cri_runtime.images.errors import ImageInputError
 from knarr.containers.docker_responses import ImageSummary, PruneReport
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import BadRequest, NotFound
+from knarr.cri_runtime.engine.filters import Filters
+from knarr.cri_runtime.engine.images.names import find, inspect, report_removal
+from knarr.cri_runtime.engine.model.response_types import JsonObject
+from knarr.cri_runtime.engine.model.views import timestamp
+from knarr.cri_runtime.images.docker_format import document_of, familiar, filter_images
+from knarr.cri_runtime.images.errors import ImageInputError
+from knarr.protos.knarr import images_pb2 as pb
 
 LIST_FILTERS = ("before", "dangling", "label", "label!", "reference", "since", "until")
 PRUNE_FILTERS = ("dangling", "label", "label!", "until")

@@ -5,13 +5,13 @@ import logging
 import re
 from pathlib import Path
 
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
-from cri_runtime.images.docker_format import familiar, repository
-from cri_runtime.images.errors import InvalidReference
-from cri_runtime.images.oci.reference import Reference, parse
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound
+from knarr.cri_runtime.images.docker_format import familiar, repository
+from knarr.cri_runtime.images.errors import InvalidReference
+from knarr.cri_runtime.images.oci.reference import Reference, parse
+from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed, run_blocking
-from protos.knarr import images_pb2 as pb
 
 log = logging.getLogger(__name__)
 

@@ -6,16 +6,16 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest, EngineError, NotFound, Unauthorized
-from cri_runtime.engine.images.names import find, inspect, reference_of
-from cri_runtime.engine.model.response_types import JsonObject
-from cri_runtime.images.docker_format import repository
-from cri_runtime.images.oci.reference import Reference
 from knarr.containers.docker_responses import JsonMessage, ProgressDetail
 from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import BadRequest, EngineError, NotFound, Unauthorized
+from knarr.cri_runtime.engine.images.names import find, inspect, reference_of
+from knarr.cri_runtime.engine.model.response_types import JsonObject
+from knarr.cri_runtime.images.docker_format import repository
+from knarr.cri_runtime.images.oci.reference import Reference
+from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
-from protos.knarr import images_pb2 as pb
 
 _PULLING = {"downloading": "Downloading", "exists": "Already exists", "done": "Download complete"}
 _PUSHING = {"pushing": "Pushing", "exists": "Layer already exists", "mounted": "Mounted", "done": "Pushed"}

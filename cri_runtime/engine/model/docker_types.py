@@ -7,7 +7,7 @@ None, and any other absent value is zero.
 
 from typing import Annotated, NotRequired, TypedDict
 
-from cri_runtime.engine.go_json import NoAction, StringOrList
+from knarr.cri_runtime.engine.go_json import NoAction, StringOrList
 
 Strings = list[str] | None
 StringMap = dict[str, str] | None

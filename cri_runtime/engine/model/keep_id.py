@@ -7,9 +7,9 @@ import json
 import re
 from collections.abc import Mapping
 
-from cri_runtime.engine.model.docker_types import HostConfig
-from cri_runtime.engine.model.record import Container
-from cri_runtime.pod import extensions
+from knarr.cri_runtime.engine.model.docker_types import HostConfig
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.pod import extensions
 from knarr.linux.id_swap import IdSwap
 
 DEV_CONTAINER_LABEL = "devcontainer.metadata"

@@ -10,14 +10,14 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from cri_runtime.engine.go_json import decode, zero_value
-from cri_runtime.engine.model import settings
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.go_json import decode, zero_value
+from knarr.cri_runtime.engine.model import settings
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     Endpoint,
     HostConfig,
 )
-from cri_runtime.engine.model.record import Container, Document, Mount, Port, State
+from knarr.cri_runtime.engine.model.record import Container, Document, Mount, Port, State
 from knarr.storage.stored_records import from_stored
 
 _CONFIG = {

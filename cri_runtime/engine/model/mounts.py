@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from cri_runtime.engine.errors import BadRequest, NotFound, Unsupported
-from cri_runtime.engine.go_json import zero_value
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.errors import BadRequest, NotFound, Unsupported
+from knarr.cri_runtime.engine.go_json import zero_value
+from knarr.cri_runtime.engine.model.docker_types import (
     BindOptions,
     Config,
     DriverConfig,
@@ -16,8 +16,8 @@ from cri_runtime.engine.model.docker_types import (
     TmpfsOptions,
     VolumeOptions,
 )
-from cri_runtime.engine.model.record import Container, Mount
-from cri_runtime.engine.model.settings import SHM_BYTES
+from knarr.cri_runtime.engine.model.record import Container, Mount
+from knarr.cri_runtime.engine.model.settings import SHM_BYTES
 
 ENGINE_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 """As with Docker Desktop, these bind sources stand for the engine's own socket, wherever that is."""

@@ -4,7 +4,7 @@ import random
 import re
 from collections.abc import Collection, Mapping
 
-from cri_runtime.engine.errors import BadRequest, Conflict
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict
 
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 

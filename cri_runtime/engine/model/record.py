@@ -14,8 +14,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
-from cri_runtime.engine import stored
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine import stored
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     Endpoint,
     Health,

@@ -2,7 +2,7 @@
 
 from typing import NotRequired, TypedDict
 
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     Dropped,
     Endpoint,

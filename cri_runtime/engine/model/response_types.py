@@ -5,8 +5,8 @@ Those that it shares with ctl are in ``knarr/containers/docker_responses.py``.
 
 from typing import TypedDict
 
-from cri_runtime.engine.model.docker_types import PortBinding, StringMap, Strings
 from knarr.containers.docker_responses import Port
+from knarr.cri_runtime.engine.model.docker_types import PortBinding, StringMap, Strings
 
 JsonObject = dict[str, object]
 """A response that is only sent. mypy rejects code that relies on the type of one of its values."""

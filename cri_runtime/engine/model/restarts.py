@@ -1,11 +1,11 @@
 """Docker's restart policies: whether and when an exited container is restarted. Pure."""
 
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.model.docker_types import (
     HostConfig,
     RestartPolicy,
 )
-from cri_runtime.engine.model.record import State
+from knarr.cri_runtime.engine.model.record import State
 
 POLICIES = ("no", "always", "on-failure", "unless-stopped")
 DELAY_MIN_MS, DELAY_MAX_MS = 100, 60_000

@@ -6,18 +6,18 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.go_json import decode, schema_of
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.go_json import decode, schema_of
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     HealthConfig,
     HostConfig,
 )
-from cri_runtime.engine.model.record import NamespaceMode
-from cri_runtime.engine.model.restarts import check_policy, has_policy
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.extensions import LIMITS
-from cri_runtime.pod.signals import number_of
+from knarr.cri_runtime.engine.model.record import NamespaceMode
+from knarr.cri_runtime.engine.model.restarts import check_policy, has_policy
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.extensions import LIMITS
+from knarr.cri_runtime.pod.signals import number_of
 from knarr.formats.units import parse_size
 
 MEMORY_MIN, SHM_BYTES = 6 << 20, 64 << 20

@@ -6,7 +6,7 @@ Docker's clients derive their own exit code from the wording of these messages.
 import errno
 import os
 
-from protos.knarr.pods_pb2 import StartFailure
+from knarr.protos.knarr.pods_pb2 import StartFailure
 
 CANNOT_INVOKE, NOT_FOUND, CANNOT_START = 126, 127, 128
 _EXEC_FAILED = "OCI runtime exec failed: exec failed"

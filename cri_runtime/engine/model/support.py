@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator, Mapping
 
-from cri_runtime.engine.errors import Unsupported, discard_warning
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.errors import Unsupported, discard_warning
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     HostConfig,
 )
-from cri_runtime.engine.model.settings import HOST_CONFIG, security_options
+from knarr.cri_runtime.engine.model.settings import HOST_CONFIG, security_options
 
 SUPPORTED = (
     *("Memory", "MemorySwap", "NanoCpus", "CpuShares", "CpuPeriod", "CpuQuota", "CpusetCpus", "CpusetMems"),

@@ -6,17 +6,17 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.model import keep_id, legacy_format
-from cri_runtime.engine.model.docker_types import (
+from knarr.containers import stop_plan
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.model import keep_id, legacy_format
+from knarr.cri_runtime.engine.model.docker_types import (
     DeviceRequest,
     HostConfig,
 )
-from cri_runtime.engine.model.record import LOG_NAME, Container, Mount, Port
-from cri_runtime.engine.model.settings import TRUE, log_limits, parse_signal, security_options
-from cri_runtime.pod import extensions, signals
-from knarr.containers import stop_plan
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.engine.model.record import LOG_NAME, Container, Mount, Port
+from knarr.cri_runtime.engine.model.settings import TRUE, log_limits, parse_signal, security_options
+from knarr.cri_runtime.pod import extensions, signals
+from knarr.protos.cri import runtime_pb2 as cri
 
 STOP_TIMEOUT_S = 10
 ID_LABEL, NAME_LABEL = "dev.knarr/container", "dev.knarr/container-name"

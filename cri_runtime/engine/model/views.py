@@ -5,19 +5,19 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Literal
 
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.model.docker_types import (
+from knarr.containers.docker_responses import Port
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.filters import Filters
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     HostConfig,
 )
-from cri_runtime.engine.model.record import Container, Mount
-from cri_runtime.engine.model.response_types import EndpointSettings, JsonObject, ListEntry, NetworkSettings
-from cri_runtime.engine.model.settings import parse_port, security_options
-from cri_runtime.pod.system_paths import MASKED, READONLY
-from knarr.containers.docker_responses import Port
+from knarr.cri_runtime.engine.model.record import Container, Mount
+from knarr.cri_runtime.engine.model.response_types import EndpointSettings, JsonObject, ListEntry, NetworkSettings
+from knarr.cri_runtime.engine.model.settings import parse_port, security_options
+from knarr.cri_runtime.pod.system_paths import MASKED, READONLY
 from knarr.formats.units import human_duration
-from protos.knarr.pods_pb2 import ContainerLayout
+from knarr.protos.knarr.pods_pb2 import ContainerLayout
 
 STATES = ("created", "running", "paused", "restarting", "removing", "exited", "dead")
 FILTERS = (

@@ -12,12 +12,12 @@ from contextlib import asynccontextmanager
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
-from cri_runtime.engine.errors import Conflict, Forbidden, Unsupported
-from cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, try_parse, with_gateway
-from cri_runtime.linux import links
-from cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
-from cri_runtime.network.node import remove_user_bridge
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine.errors import Conflict, Forbidden, Unsupported
+from knarr.cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, try_parse, with_gateway
+from knarr.cri_runtime.linux import links
+from knarr.cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
+from knarr.cri_runtime.network.node import remove_user_bridge
 from knarr.linux import forwarding, locks, resolver
 from knarr.linux.netlink import Netlink
 

@@ -14,12 +14,12 @@ from dataclasses import asdict, replace
 from ipaddress import ip_network
 from pathlib import Path
 
-from cri_runtime.engine import stored
-from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidden, NotFound
-from cri_runtime.engine.events import Events
-from cri_runtime.engine.model.request_types import NetworkCreate
-from cri_runtime.engine.networks.bridges import Bridges, allocation_lock
-from cri_runtime.engine.networks.definition import (
+from knarr.cri_runtime.engine import stored
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidden, NotFound
+from knarr.cri_runtime.engine.events import Events
+from knarr.cri_runtime.engine.model.request_types import NetworkCreate
+from knarr.cri_runtime.engine.networks.bridges import Bridges, allocation_lock
+from knarr.cri_runtime.engine.networks.definition import (
     NAME,
     POD_NETWORKS,
     PREDEFINED,
@@ -29,11 +29,11 @@ from cri_runtime.engine.networks.definition import (
     predefined,
     with_gateway,
 )
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.network.bridge import BridgeNetwork
-from cri_runtime.network.errors import AddressTaken, NetworkError
-from cri_runtime.network.node import USER_BRIDGES
-from cri_runtime.pod import files
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.network.bridge import BridgeNetwork
+from knarr.cri_runtime.network.errors import AddressTaken, NetworkError
+from knarr.cri_runtime.network.node import USER_BRIDGES
+from knarr.cri_runtime.pod import files
 from knarr.storage.files import TEMP_SUFFIX, make_directory, remove_durably, replace_file
 from knarr.storage.stored_records import from_stored
 

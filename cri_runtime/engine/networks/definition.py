@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any, TypedDict, cast
 
-from cri_runtime.engine.errors import BadRequest, Forbidden, NotFound, Unsupported
-from cri_runtime.engine.model.request_types import NetworkCreate
-from cri_runtime.linux.links import Prefix
-from cri_runtime.network.types import Subnet, UserNetwork
+from knarr.cri_runtime.engine.errors import BadRequest, Forbidden, NotFound, Unsupported
+from knarr.cri_runtime.engine.model.request_types import NetworkCreate
+from knarr.cri_runtime.linux.links import Prefix
+from knarr.cri_runtime.network.types import Subnet, UserNetwork
 
 BRIDGE, CLUSTER, HOST, NONE = "bridge", "knarr", "host", "none"
 PREDEFINED = {BRIDGE: "bridge", CLUSTER: "bridge", HOST: "host", NONE: "null"}

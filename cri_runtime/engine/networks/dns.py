@@ -14,8 +14,8 @@ from pathlib import Path
 
 from dnslib import AAAA, PTR, QTYPE, RCODE, RR, A, DNSError, DNSQuestion, DNSRecord
 
-from cri_runtime.engine.networks.files import DNS_ADDRESS
-from cri_runtime.network.ruleset import PRIORITY_DSTNAT
+from knarr.cri_runtime.engine.networks.files import DNS_ADDRESS
+from knarr.cri_runtime.network.ruleset import PRIORITY_DSTNAT
 from knarr.dns import server
 from knarr.dns.upstream import PORT, NoResponse, Upstream
 from knarr.linux import nft, resolver

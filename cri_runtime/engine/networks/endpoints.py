@@ -6,19 +6,19 @@ import re
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.go_json import decode, zero_value
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.go_json import decode, zero_value
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     Endpoint,
     EndpointIPAMConfig,
     HostConfig,
     PortBinding,
 )
-from cri_runtime.engine.model.record import Container, Port
-from cri_runtime.engine.model.response_types import Addresses, EndpointSettings, NetworkSettings
-from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, join_errors, try_parse
-from cri_runtime.linux.links import Address, mac_of
+from knarr.cri_runtime.engine.model.record import Container, Port
+from knarr.cri_runtime.engine.model.response_types import Addresses, EndpointSettings, NetworkSettings
+from knarr.cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, join_errors, try_parse
+from knarr.cri_runtime.linux.links import Address, mac_of
 
 IFNAME, SYSCTLS = "com.docker.network.endpoint.ifname", "com.docker.network.endpoint.sysctls"
 SYSCTL = re.compile(r"net\.(ipv4|ipv6)\.(conf|neigh)\.IFNAME\.(\w+)=(.+)", re.IGNORECASE)

@@ -3,14 +3,14 @@
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.model.docker_types import (
     HostConfig,
 )
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.networks.ports import exposed
-from cri_runtime.pod import files
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.networks.ports import exposed
+from knarr.cri_runtime.pod import files
 from knarr.linux import resolver
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 NAMES = ("hosts", "resolv.conf")
 """The files in /etc. The container's copies are stored in its directory."""

@@ -5,24 +5,24 @@ from contextlib import AsyncExitStack
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 
-from cri_runtime.engine.go_json import zero_value
-from cri_runtime.engine.model.docker_types import (
+from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine.go_json import zero_value
+from knarr.cri_runtime.engine.model.docker_types import (
     Endpoint,
     EndpointIPAMConfig,
 )
-from cri_runtime.engine.model.record import Container, Port
-from cri_runtime.engine.model.translate import port_mapping
-from cri_runtime.engine.networks import endpoints
-from cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
-from cri_runtime.engine.networks.definition import BRIDGE, POD_NETWORKS, Network
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.linux import links
-from cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
-from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine.model.record import Container, Port
+from knarr.cri_runtime.engine.model.translate import port_mapping
+from knarr.cri_runtime.engine.networks import endpoints
+from knarr.cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
+from knarr.cri_runtime.engine.networks.definition import BRIDGE, POD_NETWORKS, Network
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.linux import links
+from knarr.cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from knarr.linux.netlink import Netlink
 from knarr.linux.netns import entered
-from protos.knarr import pods_pb2
+from knarr.protos.knarr import pods_pb2
 
 
 class Member:

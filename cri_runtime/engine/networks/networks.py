@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from cri_runtime.engine.errors import (
+from knarr.cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
     Conflict,
@@ -17,25 +17,33 @@ from cri_runtime.engine.errors import (
     NotFound,
     Unsupported,
 )
-from cri_runtime.engine.events import Events
-from cri_runtime.engine.go_json import decode, zero_value
-from cri_runtime.engine.model.docker_types import Endpoint
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.model.response_types import NetworkSettings
-from cri_runtime.engine.model.translate import SandboxConnections
-from cri_runtime.engine.networks import endpoints, files, ports
-from cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
-from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, HOST_BINDING, NONE, POD_NETWORKS, Network
-from cri_runtime.engine.networks.member import Member
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.pod.files import LOCALHOST
-from cri_runtime.shim.supervisor import NETNS, SHARED
+from knarr.cri_runtime.engine.events import Events
+from knarr.cri_runtime.engine.go_json import decode, zero_value
+from knarr.cri_runtime.engine.model.docker_types import Endpoint
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.model.response_types import NetworkSettings
+from knarr.cri_runtime.engine.model.translate import SandboxConnections
+from knarr.cri_runtime.engine.networks import endpoints, files, ports
+from knarr.cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
+from knarr.cri_runtime.engine.networks.definition import (
+    BRIDGE,
+    CLUSTER,
+    HOST,
+    HOST_BINDING,
+    NONE,
+    POD_NETWORKS,
+    Network,
+)
+from knarr.cri_runtime.engine.networks.member import Member
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.pod.files import LOCALHOST
+from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access, resolver
 from knarr.linux.addresses import source_address
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 if TYPE_CHECKING:
-    from cri_runtime.engine.networks.dns import View
+    from knarr.cri_runtime.engine.networks.dns import View
 
 log = logging.getLogger(__name__)
 
@@ -211,7 +219,7 @@ class Networks:
             member.files[name] = text
 
     async def _serve_names(self, member: Member, netns: Path) -> None:
-        from cri_runtime.engine.networks import dns
+        from knarr.cri_runtime.engine.networks import dns
 
         member.dns = await dns.start(netns, partial(self._view, member))
 
@@ -301,7 +309,7 @@ class Networks:
         return source_address(ips[0] if ips else "127.0.0.1")
 
     def _view(self, client: Member) -> "View":
-        from cri_runtime.engine.networks import dns
+        from knarr.cri_runtime.engine.networks import dns
 
         container = client.container
 

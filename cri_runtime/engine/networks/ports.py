@@ -14,17 +14,17 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
 
-from cri_runtime.engine.errors import BadRequest, EngineError
-from cri_runtime.engine.go_json import zero_value
-from cri_runtime.engine.model.docker_types import Config, HostConfig, PortBinding
-from cri_runtime.engine.model.record import Port
-from cri_runtime.engine.model.settings import parse_port
-from cri_runtime.engine.model.translate import PROTOCOLS
-from cri_runtime.engine.networks.definition import try_parse
-from cri_runtime.network import hostports
-from cri_runtime.network.hostports import HostPort
-from cri_runtime.network.relay import Hop, Relay, Side
-from cri_runtime.network.reservation import SOCKETS_MAX, ReservedPort
+from knarr.cri_runtime.engine.errors import BadRequest, EngineError
+from knarr.cri_runtime.engine.go_json import zero_value
+from knarr.cri_runtime.engine.model.docker_types import Config, HostConfig, PortBinding
+from knarr.cri_runtime.engine.model.record import Port
+from knarr.cri_runtime.engine.model.settings import parse_port
+from knarr.cri_runtime.engine.model.translate import PROTOCOLS
+from knarr.cri_runtime.engine.networks.definition import try_parse
+from knarr.cri_runtime.network import hostports
+from knarr.cri_runtime.network.hostports import HostPort
+from knarr.cri_runtime.network.relay import Hop, Relay, Side
+from knarr.cri_runtime.network.reservation import SOCKETS_MAX, ReservedPort
 from knarr.linux.host_access import shift_port
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import find_holder, servers
@@ -245,7 +245,7 @@ def _is_lent(protocol: int, number: int) -> bool:
     if {server.address for server in servers(protocol) if server.port == number} != {"127.0.0.1"}:
         return False
     holder = find_holder(protocol, ANYWHERE, number)
-    return holder is not None and holder.module == "proxy.worker"
+    return holder is not None and holder.module == "knarr.proxy.worker"
 
 
 @contextmanager

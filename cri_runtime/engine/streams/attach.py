@@ -9,14 +9,14 @@ import logging
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 
-from cri_runtime.engine.errors import EXPECTED_ERRORS
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input
-from cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, open_connection
 from knarr.concurrency.tasks import race
+from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input
+from knarr.cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, open_connection
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.streams.transport import in_background
-from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 

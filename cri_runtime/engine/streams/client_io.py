@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Collection
 from typing import Protocol
 
-from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.streams.connection import StreamConnection
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.streams.connection import StreamConnection
 
 BACKLOG_BYTES = 256 << 10
 """The process is blocked while a client lags by more than this."""

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
-from cri_runtime.engine.errors import EngineError
+from knarr.cri_runtime.engine.errors import EngineError
 from knarr.streams.client import PROTOCOLS, CommandClient, unverified_tls
 from knarr.streams.websocket.connection import WebSocket
 from knarr.streams.websocket.handshake import UpgradeRefused, connect

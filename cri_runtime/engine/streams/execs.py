@@ -8,22 +8,22 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from cri_runtime.engine.containers.lifecycle import Lifecycle
-from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
-from cri_runtime.engine.go_json import decode
-from cri_runtime.engine.model.docker_types import (
+from knarr.concurrency.tasks import race
+from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle
+from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
+from knarr.cri_runtime.engine.go_json import decode
+from knarr.cri_runtime.engine.model.docker_types import (
     ExecConfig,
 )
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.model.response_types import JsonObject
-from cri_runtime.engine.model.start_errors import exec_error
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys
-from cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, StreamConnection, open_connection
-from knarr.concurrency.tasks import race
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.model.response_types import JsonObject
+from knarr.cri_runtime.engine.model.start_errors import exec_error
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys
+from knarr.cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, StreamConnection, open_connection
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background
-from protos.cri import runtime_pb2 as cri
 
 RETENTION_S = 300.0
 """How long an exec instance is kept after it has exited, or if it is never started."""

@@ -12,19 +12,19 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
-from cri_runtime.engine.containers.attempts import resolve_subpath
-from cri_runtime.engine.containers.rootfs import root_of_running
-from cri_runtime.engine.errors import BadRequest, EngineError, NotFound
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.model.response_types import PathStat
-from cri_runtime.engine.model.views import timestamp
-from cri_runtime.engine.runtime import Runtime, runtime_paths
-from cri_runtime.engine.volumes import Volumes
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.tree import Rel, resolve, split
-from cri_runtime.pod.rootfs import Bind, mount_root
 from knarr.concurrency.tasks import in_thread
 from knarr.containers.docker_responses import Change
+from knarr.cri_runtime.engine.containers.attempts import resolve_subpath
+from knarr.cri_runtime.engine.containers.rootfs import root_of_running
+from knarr.cri_runtime.engine.errors import BadRequest, EngineError, NotFound
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.model.response_types import PathStat
+from knarr.cri_runtime.engine.model.views import timestamp
+from knarr.cri_runtime.engine.runtime import Runtime, runtime_paths
+from knarr.cri_runtime.engine.volumes import Volumes
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.tree import Rel, resolve, split
+from knarr.cri_runtime.pod.rootfs import Bind, mount_root
 from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.id_swap import IdSwap

@@ -8,19 +8,19 @@ import time
 from dataclasses import dataclass
 from typing import Self
 
-from cri_runtime.engine.containers.lifecycle import Lifecycle
-from cri_runtime.engine.errors import Conflict
-from cri_runtime.engine.go_json import zero_value
-from cri_runtime.engine.model.docker_types import (
+from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle
+from knarr.cri_runtime.engine.errors import Conflict
+from knarr.cri_runtime.engine.go_json import zero_value
+from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     Health,
     HealthConfig,
     HealthResult,
 )
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.model.views import timestamp
-from cri_runtime.engine.streams.client_io import OutputBuffer
-from cri_runtime.engine.streams.execs import Execs
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.model.views import timestamp
+from knarr.cri_runtime.engine.streams.client_io import OutputBuffer
+from knarr.cri_runtime.engine.streams.execs import Execs
 from knarr.formats.units import format_duration
 from knarr.streams.channels import STDERR, STDOUT
 

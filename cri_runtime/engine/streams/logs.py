@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote_plus
 
-from cri_runtime.engine.filters import regex_search
 from knarr.concurrency.tasks import race
 from knarr.containers.crilog import Formatter, parse
 from knarr.containers.logreader import LogReader
+from knarr.cri_runtime.engine.filters import regex_search
 from knarr.processes import inotify
 from knarr.streams.channels import STDERR, STDOUT
 

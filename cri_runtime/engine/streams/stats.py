@@ -4,11 +4,11 @@ import os
 import pwd
 import time
 
-from cri_runtime.cgroups import Cgroups, Usage
-from cri_runtime.cgroups.files import read
-from cri_runtime.engine.errors import EngineError, Unsupported
-from cri_runtime.engine.model.views import timestamp
 from knarr.containers.docker_responses import BlkioEntry, CpuStats, MemoryStats, NetworkStats, Processes, Sample
+from knarr.cri_runtime.cgroups import Cgroups, Usage
+from knarr.cri_runtime.cgroups.files import read
+from knarr.cri_runtime.engine.errors import EngineError, Unsupported
+from knarr.cri_runtime.engine.model.views import timestamp
 from knarr.linux import procfs
 from knarr.processes import subprocesses
 

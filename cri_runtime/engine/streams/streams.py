@@ -6,20 +6,20 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 
-from cri_runtime.cgroups import detect
-from cri_runtime.engine.containers.containers import Containers
-from cri_runtime.engine.errors import Conflict, Unsupported
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams import stats
-from cri_runtime.engine.streams.attach import Console
-from cri_runtime.engine.streams.client_io import Client, OutputBuffer
-from cri_runtime.engine.streams.execs import Execs, require_running
-from cri_runtime.engine.streams.files import Files
-from cri_runtime.engine.streams.logs import LogOptions, read_log
-from cri_runtime.engine.volumes import Volumes
 from knarr.concurrency.tasks import race
 from knarr.containers.docker_responses import Processes, Stats
+from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.engine.containers.containers import Containers
+from knarr.cri_runtime.engine.errors import Conflict, Unsupported
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.streams import stats
+from knarr.cri_runtime.engine.streams.attach import Console
+from knarr.cri_runtime.engine.streams.client_io import Client, OutputBuffer
+from knarr.cri_runtime.engine.streams.execs import Execs, require_running
+from knarr.cri_runtime.engine.streams.files import Files
+from knarr.cri_runtime.engine.streams.logs import LogOptions, read_log
+from knarr.cri_runtime.engine.volumes import Volumes
 
 SAMPLE_S = 1.0
 

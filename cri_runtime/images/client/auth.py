@@ -14,18 +14,18 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode, urlsplit
 
-from cri_runtime.images.client.bodies import read_bounded
-from cri_runtime.images.client.challenges import Challenge, scopes
-from cri_runtime.images.client.responses import error_from_response, retry_after_s
-from cri_runtime.images.client.session import TOKEN_LIFETIME_S, absolute
-from cri_runtime.images.errors import RegistryError
-from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
+from knarr.cri_runtime.images.client.bodies import read_bounded
+from knarr.cri_runtime.images.client.challenges import Challenge, scopes
+from knarr.cri_runtime.images.client.responses import error_from_response, retry_after_s
+from knarr.cri_runtime.images.client.session import TOKEN_LIFETIME_S, absolute
+from knarr.cri_runtime.images.errors import RegistryError
+from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
 
 if TYPE_CHECKING:
     import aiohttp
 
-    from cri_runtime.images.client.hosts import Auth, Endpoint
-    from cri_runtime.images.client.session import Session
+    from knarr.cri_runtime.images.client.hosts import Auth, Endpoint
+    from knarr.cri_runtime.images.client.session import Session
 
 _CLIENT = "knarr"
 _BASIC_LIFETIME_S = 86_400.0

@@ -10,7 +10,7 @@ import zlib
 from collections.abc import AsyncIterable, AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
-from cri_runtime.images.errors import ContentMismatch, InvalidManifest
+from knarr.cri_runtime.images.errors import ContentMismatch, InvalidManifest
 
 if TYPE_CHECKING:
     import aiohttp

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from cri_runtime.images.client.trust import RegistriesFileError, Trust
+from knarr.cri_runtime.images.client.trust import RegistriesFileError, Trust
 from knarr.formats.text import decode_text, reason
 from knarr.network.http_proxy import is_loopback
 

@@ -25,9 +25,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote_plus, urlsplit, urlunsplit
 
-from cri_runtime.images.client.certs import SYSTEM_DIRECTORIES, Directory, Host, read_directories, user_directories
-from cri_runtime.images.client.trust import MISSING_STAMP, RegistriesFileError, Trust, stamp
 from knarr.containers.image_names import DOCKER_HUB, HUB_API_HOST, login_host
+from knarr.cri_runtime.images.client.certs import (
+    SYSTEM_DIRECTORIES,
+    Directory,
+    Host,
+    read_directories,
+    user_directories,
+)
+from knarr.cri_runtime.images.client.trust import MISSING_STAMP, RegistriesFileError, Trust, stamp
 from knarr.formats.text import decode_text, reason
 from knarr.network.http_proxy import UrlLogin, is_loopback, split_login
 

@@ -14,19 +14,19 @@ from contextlib import ExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, quote, urlsplit
 
-from cri_runtime.images.client.auth import authorization
-from cri_runtime.images.client.bodies import chunks, read_bounded
-from cri_runtime.images.client.challenges import Challenge, parse_challenges
-from cri_runtime.images.client.responses import error_from_response, format_duration, retry_after_s
-from cri_runtime.images.client.session import Session, Token, absolute
-from cri_runtime.images.errors import ImageError, RegistryError, RegistryUnavailable
-from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, load_json
+from knarr.cri_runtime.images.client.auth import authorization
+from knarr.cri_runtime.images.client.bodies import chunks, read_bounded
+from knarr.cri_runtime.images.client.challenges import Challenge, parse_challenges
+from knarr.cri_runtime.images.client.responses import error_from_response, format_duration, retry_after_s
+from knarr.cri_runtime.images.client.session import Session, Token, absolute
+from knarr.cri_runtime.images.errors import ImageError, RegistryError, RegistryUnavailable
+from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, load_json
 from knarr.network.http_proxy import is_loopback, proxy_of, split_login
 
 if TYPE_CHECKING:
     import aiohttp
 
-    from cri_runtime.images.client.hosts import Endpoint
+    from knarr.cri_runtime.images.client.hosts import Endpoint
 
 ATTEMPTS = 4
 _PAGES_MAX = 1000

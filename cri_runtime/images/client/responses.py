@@ -8,7 +8,7 @@ import json
 from collections.abc import Iterable, Mapping
 from email.utils import parsedate_to_datetime
 
-from cri_runtime.images.errors import NotInRegistry, RegistryDenied, RegistryError, RegistryUnavailable
+from knarr.cri_runtime.images.errors import NotInRegistry, RegistryDenied, RegistryError, RegistryUnavailable
 from knarr.formats.redaction import redact
 
 RETRIED = (408, 425, 429, 500, 502, 503, 504)

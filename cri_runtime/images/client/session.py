@@ -15,10 +15,10 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urljoin, urlsplit
 
-from cri_runtime.images.client.bodies import IDENTITY_ENCODING
-from cri_runtime.images.client.challenges import Challenge
-from cri_runtime.images.client.trust import system_context
-from cri_runtime.images.errors import RegistryError, RegistryUnavailable
+from knarr.cri_runtime.images.client.bodies import IDENTITY_ENCODING
+from knarr.cri_runtime.images.client.challenges import Challenge
+from knarr.cri_runtime.images.client.trust import system_context
+from knarr.cri_runtime.images.errors import RegistryError, RegistryUnavailable
 from knarr.network.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
 
 if TYPE_CHECKING:

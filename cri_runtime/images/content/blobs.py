@@ -19,10 +19,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from cri_runtime.images.content import cleanup
-from cri_runtime.images.errors import BlobNotFound, ContentMismatch, InvalidManifest
-from cri_runtime.images.oci.digest import Digest, Hasher
-from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
+from knarr.cri_runtime.images.content import cleanup
+from knarr.cri_runtime.images.errors import BlobNotFound, ContentMismatch, InvalidManifest
+from knarr.cri_runtime.images.oci.digest import Digest, Hasher
+from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
 from knarr.storage.files import make_directory, sync_directory
 
 ALGORITHMS = ("sha256", "sha512")

@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass, field
 
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.errors import InvalidManifest
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import INDEXES, MANIFESTS, Descriptor, Index, parse_document
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.errors import InvalidManifest
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import INDEXES, MANIFESTS, Descriptor, Index, parse_document
 
 _DEPTH_MAX = 4
 

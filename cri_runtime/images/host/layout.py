@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from io import BytesIO
 
-from cri_runtime.images.errors import HostProgramError
-from cri_runtime.images.layers.layer import LayerWriter, directory_entry, file_entry, symlink_entry
+from knarr.cri_runtime.images.errors import HostProgramError
+from knarr.cri_runtime.images.layers.layer import LayerWriter, directory_entry, file_entry, symlink_entry
 
 _LINKS_MAX = 40
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from cri_runtime.images.host.elf import Elf, read_elf
+from knarr.cri_runtime.images.host.elf import Elf, read_elf
 
 CACHE = Path("/etc/ld.so.cache")
 _CACHE_MAGIC = b"glibc-ld.so.cache1.1"

@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from cri_runtime.images.errors import HostProgramError
-from cri_runtime.images.host.layout import Directory, Layout, Link, Text, write
-from cri_runtime.images.host.libraries import CACHE, Libraries
-from cri_runtime.images.host.programs import (
+from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.errors import HostProgramError
+from knarr.cri_runtime.images.host.layout import Directory, Layout, Link, Text, write
+from knarr.cri_runtime.images.host.libraries import CACHE, Libraries
+from knarr.cri_runtime.images.host.programs import (
     DEFAULT_PATH,
     Program,
     applets_of,
@@ -19,14 +20,13 @@ from cri_runtime.images.host.programs import (
     is_python,
     query_python,
 )
-from cri_runtime.images.host.python import MANYLINUX_LIBRARIES, add_python
-from cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Platform
-from cri_runtime.images.oci.reference import normalize
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
-from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.host.python import MANYLINUX_LIBRARIES, add_python
+from knarr.cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Platform
+from knarr.cri_runtime.images.oci.reference import normalize
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 _DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
 """Libraries that others open by name at run time."""

@@ -8,7 +8,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from cri_runtime.images.errors import HostProgramError
+from knarr.cri_runtime.images.errors import HostProgramError
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PYTHON = re.compile(r"python(?:\d+(?:\.\d+)?)?\Z")

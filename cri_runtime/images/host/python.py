@@ -4,9 +4,9 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from cri_runtime.images.host.layout import Layout
-from cri_runtime.images.host.libraries import Libraries
-from cri_runtime.images.host.programs import PythonHome
+from knarr.cri_runtime.images.host.layout import Layout
+from knarr.cri_runtime.images.host.libraries import Libraries
+from knarr.cri_runtime.images.host.programs import PythonHome
 
 _EXCLUDED = frozenset(
     [

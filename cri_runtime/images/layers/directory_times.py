@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from cri_runtime.images.layers.tree import Rel
+from knarr.cri_runtime.images.layers.tree import Rel
 
 _RECORD = struct.Struct("<qI")
 _MEMORY_BYTES = 64 << 10

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
-from cri_runtime.images.layers.layer import CHUNK_BYTES, directory_entry, file_entry, symlink_entry
-from cri_runtime.images.layers.tree import Rel, Stack, StackEntry, Tree
-from cri_runtime.images.layers.xattrs import read_xattrs
+from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, directory_entry, file_entry, symlink_entry
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry, Tree
+from knarr.cri_runtime.images.layers.xattrs import read_xattrs
 
 _SPECIAL = {stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
 

@@ -13,10 +13,10 @@ import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.layer import LayerReader
-from cri_runtime.images.layers.validation import BoundedTarInfo, mtime_ns_of, ns_of
-from cri_runtime.images.layers.xattrs import XATTR_PREFIX
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.validation import BoundedTarInfo, mtime_ns_of, ns_of
+from knarr.cri_runtime.images.layers.xattrs import XATTR_PREFIX
 
 _BLOCK = tarfile.BLOCKSIZE
 _PAX_BYTES_MAX = 8 << 10

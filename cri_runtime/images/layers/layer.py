@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from isal import isal_zlib
 
-from cri_runtime.images.content.blobs import BlobStore, BlobWriter
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.oci.digest import Digest, Hasher
-from cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor
+from knarr.cri_runtime.images.content.blobs import BlobStore, BlobWriter
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.oci.digest import Digest, Hasher
+from knarr.cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ThreadPoolExecutor

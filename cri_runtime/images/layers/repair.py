@@ -8,7 +8,7 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from cri_runtime.images.layers.layer import CHUNK_BYTES
+from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES
 from knarr.linux.bulk_sync import walk
 from knarr.linux.paths import Held
 from knarr.linux.trees import remove_tree

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.linux.privileges import PRIVILEGES
 
 Rel = tuple[str, ...]

@@ -22,13 +22,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.header_parser import Header, headers
-from cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
-from cri_runtime.images.layers.tree import Rel, StackEntry, check_depth, is_whiteout, resolve
-from cri_runtime.images.layers.upper import Below, Upper
-from cri_runtime.images.layers.validation import WHITEOUT_PREFIX, check_owner, names_of, target_of
-from cri_runtime.images.layers.xattrs import set_xattr, xattr_allowed
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.header_parser import Header, headers
+from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
+from knarr.cri_runtime.images.layers.tree import Rel, StackEntry, check_depth, is_whiteout, resolve
+from knarr.cri_runtime.images.layers.upper import Below, Upper
+from knarr.cri_runtime.images.layers.validation import WHITEOUT_PREFIX, check_owner, names_of, target_of
+from knarr.cri_runtime.images.layers.xattrs import set_xattr, xattr_allowed
 from knarr.linux.privileges import PRIVILEGES
 from knarr.storage.files import write_all
 

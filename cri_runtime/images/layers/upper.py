@@ -13,10 +13,19 @@ from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.directory_times import DirectoryTimes
-from cri_runtime.images.layers.tree import OPAQUE_XATTR, Rel, Stack, StackEntry, Tree, check_depth, is_whiteout, resolve
-from cri_runtime.images.layers.validation import hidden_name, names_of
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.directory_times import DirectoryTimes
+from knarr.cri_runtime.images.layers.tree import (
+    OPAQUE_XATTR,
+    Rel,
+    Stack,
+    StackEntry,
+    Tree,
+    check_depth,
+    is_whiteout,
+    resolve,
+)
+from knarr.cri_runtime.images.layers.validation import hidden_name, names_of
 from knarr.linux.trees import remove_tree
 
 OPAQUE_MARKER = ".wh..wh..opq"

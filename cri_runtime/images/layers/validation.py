@@ -3,8 +3,8 @@
 import os
 import tarfile
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.tree import Rel, resolve, split
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.tree import Rel, resolve, split
 
 WHITEOUT_PREFIX = ".wh."
 _NAME_BYTES_MAX = 255

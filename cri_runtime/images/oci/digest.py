@@ -4,7 +4,7 @@ import hashlib
 import re
 from typing import Any
 
-from cri_runtime.images.errors import InvalidDigest
+from knarr.cri_runtime.images.errors import InvalidDigest
 
 _HEX_DIGITS = {"sha256": 64, "sha512": 128}
 _FORM = re.compile(r"(sha256|sha512):([0-9a-f]+)\Z")

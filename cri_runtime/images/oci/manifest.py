@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from cri_runtime.images.errors import InvalidDigest, InvalidManifest
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.variants import compatible_variants, host_cpu_level
+from knarr.cri_runtime.images.errors import InvalidDigest, InvalidManifest
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.variants import compatible_variants, host_cpu_level
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"

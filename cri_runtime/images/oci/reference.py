@@ -6,9 +6,9 @@ Source: the grammar of distribution/reference. ``kubia`` means ``docker.io/libra
 import re
 from dataclasses import dataclass, replace
 
-from cri_runtime.images.errors import InvalidDigest, InvalidReference
-from cri_runtime.images.oci.digest import Digest
 from knarr.containers.image_names import OFFICIAL, familiar, split_host
+from knarr.cri_runtime.images.errors import InvalidDigest, InvalidReference
+from knarr.cri_runtime.images.oci.digest import Digest
 
 DEFAULT_TAG = "latest"
 _NAME_LENGTH_MAX = 255

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import INDEXES, Descriptor, parse_descriptor
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import INDEXES, Descriptor, parse_descriptor
 from knarr.storage.files import replace_file
 
 _VERSION = 1

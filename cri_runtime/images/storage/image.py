@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import Descriptor, ImageConfig
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import Descriptor, ImageConfig
 
 
 @dataclass(frozen=True)

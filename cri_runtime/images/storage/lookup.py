@@ -2,10 +2,10 @@
 
 import re
 
-from cri_runtime.images.errors import AmbiguousId, ImageNotFound, InvalidReference, NotAnImage
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.reference import parse
-from cri_runtime.images.storage.catalog import Table
+from knarr.cri_runtime.images.errors import AmbiguousId, ImageNotFound, InvalidReference, NotAnImage
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.reference import parse
+from knarr.cri_runtime.images.storage.catalog import Table
 
 _ID_PREFIX = re.compile(r"(?:sha256:)?([0-9a-f]{1,64})\Z")
 

@@ -22,16 +22,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from cri_runtime.images.content import cleanup
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.errors import ContentMismatch
-from cri_runtime.images.layers.layer import LayerReader
-from cri_runtime.images.layers.repair import file_bytes, repair
-from cri_runtime.images.layers.unpack import Limits, Usage, unpack
-from cri_runtime.images.locks import KeyedLocks
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.content import cleanup
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.errors import ContentMismatch
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.repair import file_bytes, repair
+from knarr.cri_runtime.images.layers.unpack import Limits, Usage, unpack
+from knarr.cri_runtime.images.locks import KeyedLocks
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.linux.bulk_sync import sync_counted_tree, sync_tree
 from knarr.linux.trees import remove_tree
 from knarr.storage.files import make_directory, replace_file, sync_directory

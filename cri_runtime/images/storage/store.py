@@ -16,9 +16,10 @@ from dataclasses import replace
 from functools import reduce
 from pathlib import Path
 
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.content.graph import content_of
-from cri_runtime.images.errors import (
+from knarr.concurrency.tasks import in_thread, shielded
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.content.graph import content_of
+from knarr.cri_runtime.images.errors import (
     BlobNotFound,
     ImageInUse,
     ImageNotFound,
@@ -26,9 +27,9 @@ from cri_runtime.images.errors import (
     InvalidReference,
     NotAnImage,
 )
-from cri_runtime.images.layers.unpack import Limits
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import (
+from knarr.cri_runtime.images.layers.unpack import Limits
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import (
     DOCKER_LAYER,
     OCI_CONFIG,
     OCI_LAYER,
@@ -41,12 +42,11 @@ from cri_runtime.images.oci.manifest import (
     parse_config,
     parse_document,
 )
-from cri_runtime.images.oci.reference import Reference, normalize
-from cri_runtime.images.storage import catalog
-from cri_runtime.images.storage.image import Artifact, DiskUsage, Image, Layer, Removal
-from cri_runtime.images.storage.lookup import find_artifact, find_image, find_name, find_name_or_pinned
-from cri_runtime.images.storage.snapshots import Snapshots
-from knarr.concurrency.tasks import in_thread, shielded
+from knarr.cri_runtime.images.oci.reference import Reference, normalize
+from knarr.cri_runtime.images.storage import catalog
+from knarr.cri_runtime.images.storage.image import Artifact, DiskUsage, Image, Layer, Removal
+from knarr.cri_runtime.images.storage.lookup import find_artifact, find_image, find_name, find_name_or_pinned
+from knarr.cri_runtime.images.storage.snapshots import Snapshots
 from knarr.storage.files import make_directory
 
 log = logging.getLogger(__name__)

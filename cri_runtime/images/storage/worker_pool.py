@@ -11,15 +11,15 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.unpack import Limits, Usage
-from cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.unpack import Limits, Usage
+from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.processes.subprocesses import Process, start, wait_for_exit
 
 _COUNT_MAX = 4
 _EXIT_TIMEOUT_S = 5.0
 """How long a process may take to exit after it has closed its socket."""
-_COMMAND = (sys.executable, "-P", "-X", "utf8", "-m", "cri_runtime.images.worker")
+_COMMAND = (sys.executable, "-P", "-X", "utf8", "-m", "knarr.cri_runtime.images.worker")
 
 Below = Callable[[], Awaitable[None]]
 """Returns when the layers below are unpacked."""

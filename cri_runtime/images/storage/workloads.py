@@ -11,10 +11,10 @@ import logging
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import suppress
 
-from cri_runtime.images.errors import ImageError
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.storage.store import ImageStore
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.errors import ImageError
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)

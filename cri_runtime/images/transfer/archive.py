@@ -13,13 +13,14 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.images.content.blobs import ALGORITHMS
-from cri_runtime.images.content.graph import content_of
-from cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, UnsafeLayer
-from cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
-from cri_runtime.images.layers.validation import BoundedTarInfo
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import (
+from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.content.blobs import ALGORITHMS
+from knarr.cri_runtime.images.content.graph import content_of
+from knarr.cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
+from knarr.cri_runtime.images.layers.validation import BoundedTarInfo
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import (
     INDEXES,
     MANIFEST_BYTES_MAX,
     OCI_CONFIG,
@@ -36,11 +37,10 @@ from cri_runtime.images.oci.manifest import (
     parse_descriptor,
     parse_document,
 )
-from cri_runtime.images.oci.reference import normalize, parse
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.lookup import find_name_or_pinned
-from cri_runtime.images.storage.store import ImageStore
-from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.oci.reference import normalize, parse
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.lookup import find_name_or_pinned
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 _REF_NAME = "org.opencontainers.image.ref.name"
 _FULL_NAME = "io.containerd.image.name"

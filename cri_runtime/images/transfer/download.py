@@ -10,13 +10,13 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
-from cri_runtime.images.client.bodies import chunks, encoding_of
-from cri_runtime.images.client.remote import ATTEMPTS, Remote, Retries
-from cri_runtime.images.content.blobs import BlobStore, BlobWriter
-from cri_runtime.images.errors import ContentMismatch, RegistryUnavailable
-from cri_runtime.images.oci.manifest import Descriptor
-from cri_runtime.images.transfer.progress import Progress, Report
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.client.bodies import chunks, encoding_of
+from knarr.cri_runtime.images.client.remote import ATTEMPTS, Remote, Retries
+from knarr.cri_runtime.images.content.blobs import BlobStore, BlobWriter
+from knarr.cri_runtime.images.errors import ContentMismatch, RegistryUnavailable
+from knarr.cri_runtime.images.oci.manifest import Descriptor
+from knarr.cri_runtime.images.transfer.progress import Progress, Report
 
 if TYPE_CHECKING:
     import aiohttp

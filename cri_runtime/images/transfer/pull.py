@@ -9,11 +9,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from cri_runtime.images.client.auth import basic
-from cri_runtime.images.client.hosts import Auth, Registries
-from cri_runtime.images.client.remote import ATTEMPTS, Remote, Retries, Session, read_bounded
-from cri_runtime.images.content.graph import content_of
-from cri_runtime.images.errors import (
+from knarr.concurrency.tasks import gather, in_thread
+from knarr.cri_runtime.images.client.auth import basic
+from knarr.cri_runtime.images.client.hosts import Auth, Registries
+from knarr.cri_runtime.images.client.remote import ATTEMPTS, Remote, Retries, Session, read_bounded
+from knarr.cri_runtime.images.content.graph import content_of
+from knarr.cri_runtime.images.errors import (
     ContentMismatch,
     ImageError,
     InvalidManifest,
@@ -23,9 +24,9 @@ from cri_runtime.images.errors import (
     RegistryError,
     RegistryUnavailable,
 )
-from cri_runtime.images.locks import KeyedLocks
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import (
+from knarr.cri_runtime.images.locks import KeyedLocks
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import (
     INDEXES,
     MANIFEST_BYTES_MAX,
     MANIFESTS,
@@ -37,13 +38,12 @@ from cri_runtime.images.oci.manifest import (
     parse_config,
     parse_document,
 )
-from cri_runtime.images.oci.reference import Reference, normalize
-from cri_runtime.images.storage.image import Artifact, Image
-from cri_runtime.images.storage.store import Hold, ImageStore
-from cri_runtime.images.transfer.download import download
-from cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
-from cri_runtime.images.transfer.referrers import list_referrers
-from knarr.concurrency.tasks import gather, in_thread
+from knarr.cri_runtime.images.oci.reference import Reference, normalize
+from knarr.cri_runtime.images.storage.image import Artifact, Image
+from knarr.cri_runtime.images.storage.store import Hold, ImageStore
+from knarr.cri_runtime.images.transfer.download import download
+from knarr.cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
+from knarr.cri_runtime.images.transfer.referrers import list_referrers
 
 _Result = TypeVar("_Result")
 _ACCEPT = ", ".join((*INDEXES, *MANIFESTS))

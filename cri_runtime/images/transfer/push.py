@@ -7,17 +7,17 @@ from os.path import commonpath
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from cri_runtime.images.client.hosts import Auth, Registries
-from cri_runtime.images.client.remote import Remote, Session, backoff_s
-from cri_runtime.images.content.graph import Content, content_of
-from cri_runtime.images.errors import InvalidReference, RegistryError, RegistryUnavailable
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import Descriptor, parse_document
-from cri_runtime.images.oci.reference import Reference, normalize, parse
-from cri_runtime.images.storage.store import ImageStore, artifact_type_of
-from cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
-from cri_runtime.images.transfer.referrers import add_to_referrers_tag
 from knarr.concurrency.tasks import gather
+from knarr.cri_runtime.images.client.hosts import Auth, Registries
+from knarr.cri_runtime.images.client.remote import Remote, Session, backoff_s
+from knarr.cri_runtime.images.content.graph import Content, content_of
+from knarr.cri_runtime.images.errors import InvalidReference, RegistryError, RegistryUnavailable
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import Descriptor, parse_document
+from knarr.cri_runtime.images.oci.reference import Reference, normalize, parse
+from knarr.cri_runtime.images.storage.store import ImageStore, artifact_type_of
+from knarr.cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
+from knarr.cri_runtime.images.transfer.referrers import add_to_referrers_tag
 
 if TYPE_CHECKING:
     import aiohttp

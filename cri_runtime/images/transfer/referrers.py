@@ -7,10 +7,10 @@ Source: distribution-spec 1.1, "Listing Referrers", "Referrers Tag Schema" and "
 
 from urllib.parse import quote
 
-from cri_runtime.images.client.remote import Remote, read_bounded
-from cri_runtime.images.errors import InvalidManifest, NotInRegistry, RegistryError
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, OCI_INDEX, Descriptor, Index, dump, parse_document
+from knarr.cri_runtime.images.client.remote import Remote, read_bounded
+from knarr.cri_runtime.images.errors import InvalidManifest, NotInRegistry, RegistryError
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, OCI_INDEX, Descriptor, Index, dump, parse_document
 
 _TAG_CHARACTERS = 64
 _PAGES_MAX = 100

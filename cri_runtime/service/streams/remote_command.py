@@ -8,9 +8,9 @@ import asyncio
 from dataclasses import dataclass
 from typing import Protocol
 
-from cri_runtime.service.streams.descriptors import read_some, write_all
-from cri_runtime.session import Session, discard
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.cri_runtime.service.streams.descriptors import read_some, write_all
+from knarr.cri_runtime.session import Session, discard
 from knarr.streams import status
 from knarr.streams.channels import RESIZE, STDERR, STDIN, STDOUT, Input
 from knarr.streams.resize import SizeReader

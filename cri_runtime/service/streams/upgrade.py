@@ -7,12 +7,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from cri_runtime.pod.errors import PodError
-from cri_runtime.service.streams.http import Request, response
-from cri_runtime.service.streams.port_forward import Dialer, relay_connection
-from cri_runtime.service.streams.remote_command import Channels, serve_session
-from cri_runtime.service.streams.spdy_channels import accept_channels
-from cri_runtime.session import Session
+from knarr.cri_runtime.pod.errors import PodError
+from knarr.cri_runtime.service.streams.http import Request, response
+from knarr.cri_runtime.service.streams.port_forward import Dialer, relay_connection
+from knarr.cri_runtime.service.streams.remote_command import Channels, serve_session
+from knarr.cri_runtime.service.streams.spdy_channels import accept_channels
+from knarr.cri_runtime.session import Session
 from knarr.streams import channels, status
 from knarr.streams.channels import ERROR, RESIZE, STDERR, STDIN, STDOUT, ChannelProtocol, WebSocketChannels
 from knarr.streams.forwarding import ChannelForwarder

@@ -6,12 +6,12 @@ import sys
 import time
 from pathlib import Path
 
-from cri_runtime.engine import SOCKET, arguments, own_socket
-from ctl.client.context import is_listening
-from ctl.lib.errors import unreachable
-from ctl.local.state.errors import LocalClusterError, NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.owned_files import check_unused
+from knarr.cri_runtime.engine import SOCKET, arguments, own_socket
+from knarr.ctl.client.context import is_listening
+from knarr.ctl.lib.errors import unreachable
+from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.owned_files import check_unused
 from knarr.storage.files import make_directory
 
 TIMEOUT_S = 60.0

@@ -1,6 +1,6 @@
 """The ``--change`` option, which applies Dockerfile instructions to a new image."""
 
-from ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing import cli
 
 changes_option = cli.option(
     "-c",

@@ -7,9 +7,9 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from ctl.client.docker import flags
-from ctl.lib.errors import fail
-from ctl.lib.parsing.parser import BOOLEANS
+from knarr.ctl.client.docker import flags
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing.parser import BOOLEANS
 
 FlagValues = Mapping[str, Any]
 """The values of a command line, by the names of its parameters."""

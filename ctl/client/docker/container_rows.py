@@ -6,7 +6,7 @@ import json
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from ctl.lib.printing.formatting import ago, human_size
+from knarr.ctl.lib.printing.formatting import ago, human_size
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerSummary, Port

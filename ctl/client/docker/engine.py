@@ -10,16 +10,15 @@ import json
 import os
 import socket
 
-from ctl.client.docker.errors import DaemonError
-from ctl.client.images.docker_contexts import warn_about_ignored_settings
-from ctl.lib.errors import CtlError
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.images.docker_contexts import warn_about_ignored_settings
+from knarr.ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
     from typing import Any
 
-    from ctl.client.context import Context
     from knarr.containers.docker_responses import (
         Change,
         ContainerDetails,
@@ -37,6 +36,7 @@ if TYPE_CHECKING:
         Stats,
         Volume,
     )
+    from knarr.ctl.client.context import Context
 
 API_VERSION = "1.45"
 CHUNK_BYTES = 1 << 16
@@ -51,7 +51,7 @@ def connect(context: Context, is_listing: bool = False) -> Client:
     if path := context.listening_engine_socket():
         return Client(path)
     endpoint = context.ensure_runtime(is_listing)
-    from ctl.client.docker.activation import ensure_engine
+    from knarr.ctl.client.docker.activation import ensure_engine
 
     return Client(os.fspath(ensure_engine(context.layout, endpoint)))
 
@@ -193,7 +193,7 @@ class Client:
             connection.connect(self.path)
         except OSError as err:
             connection.close()
-            from ctl.lib.errors import unreachable
+            from knarr.ctl.lib.errors import unreachable
 
             raise CtlError(unreachable(f"unix://{self.path}", err.strerror)) from err
         return connection

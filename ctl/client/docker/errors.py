@@ -1,6 +1,6 @@
 """Errors of the ``container`` commands, worded as in docker."""
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 
 
 class DaemonError(CtlError):

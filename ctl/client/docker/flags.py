@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from ctl.lib.console.envfiles import env_lines
-from ctl.lib.errors import fail
+from knarr.ctl.lib.console.envfiles import env_lines
+from knarr.ctl.lib.errors import fail
 from knarr.formats import units
 from knarr.formats.text import decode_text
 from knarr.storage.user_files import read_repeatably

@@ -2,8 +2,8 @@
 
 from collections.abc import Collection
 
-from ctl.client.docker.errors import DaemonError
-from ctl.lib.parsing import cli
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.lib.parsing import cli
 
 
 def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, list[str]]:
@@ -23,7 +23,7 @@ def parse_time(text: str) -> str:
     """A time, or a duration before now, in the API's form: seconds since the epoch. Raises CtlError."""
     if not text:
         return ""
-    from ctl.lib.parsing.durations import parse_since
+    from knarr.ctl.lib.parsing.durations import parse_since
 
     return f"{parse_since(text):.9f}"
 
@@ -46,7 +46,7 @@ def print_deleted(heading: str, names: Collection[str] | None) -> None:
 
 def print_prune_summary(heading: str, names: Collection[str] | None, size_bytes: int) -> None:
     """Print what was removed, and how much space that freed."""
-    from ctl.lib.printing.formatting import human_size
+    from knarr.ctl.lib.printing.formatting import human_size
 
     print_deleted(heading, names)
     cli.echo(f"Total reclaimed space: {human_size(size_bytes, 4)}")

@@ -6,10 +6,10 @@ from base64 import urlsafe_b64encode
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
-from ctl.client.docker.engine import Client
-from ctl.client.images.credentials import find_login
-from ctl.lib.console.progress import Transfer
-from ctl.lib.errors import CtlError
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.images.credentials import find_login
+from knarr.ctl.lib.console.progress import Transfer
+from knarr.ctl.lib.errors import CtlError
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import JsonMessage

@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from ctl.client.docker.engine import Client, Response, path_of
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.flags import parse_detach_keys
-from ctl.client.images.docker_config import preference
-from ctl.lib.console.terminal import CHUNK_BYTES, raw_terminal, window_size, write_all
-from ctl.lib.errors import CtlError, fail
-from ctl.lib.parsing import cli
+from knarr.ctl.client.docker.engine import Client, Response, path_of
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.flags import parse_detach_keys
+from knarr.ctl.client.images.docker_config import preference
+from knarr.ctl.lib.console.terminal import CHUNK_BYTES, raw_terminal, window_size, write_all
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Exit

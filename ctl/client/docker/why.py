@@ -9,18 +9,18 @@ from datetime import datetime
 
 from google.protobuf.json_format import ParseDict
 
-from control.insight import docker
-from control.insight.docker_subject import Container
-from control.insight.formatting import because, count, is_noteworthy
-from ctl.client.docker.engine import Client, path_of
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.streams import has_single_id
-from ctl.lib.errors import CtlError
 from knarr.containers import single_id
+from knarr.control.insight import docker
+from knarr.control.insight.docker_subject import Container
+from knarr.control.insight.formatting import because, count, is_noteworthy
+from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.streams import has_single_id
+from knarr.ctl.lib.errors import CtlError
 from knarr.linux import procfs
 from knarr.linux.port_holder import servers
-from protos.knarr import insight_pb2 as pb
-from protos.knarr.node_pb2 import InspectResponse
+from knarr.protos.knarr import insight_pb2 as pb
+from knarr.protos.knarr.node_pb2 import InspectResponse
 
 CONTAINERS_MAX = 200
 LOG_LINES = 50

@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
 
-from control.api.meta import ApiObject
-from control.client import Client, errors
-from ctl.lib.errors import fail
-from protos.k8s.core_v1_pb2 import Secret
+from knarr.control.api.meta import ApiObject
+from knarr.control.client import Client, errors
+from knarr.ctl.lib.errors import fail
+from knarr.protos.k8s.core_v1_pb2 import Secret
 
 RELEASE_NAME, RELEASE_NAMESPACE = "meta.helm.sh/release-name", "meta.helm.sh/release-namespace"
 HISTORY_MAX = 10

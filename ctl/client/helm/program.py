@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import cache
 from pathlib import Path
 
-from ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.errors import CtlError, fail
 
 INSTALL_HINT = (
     "install it from https://helm.sh/docs/intro/install/, or with 'conda install -c conda-forge kubernetes-helm', "

@@ -6,17 +6,17 @@ which have the same interface.
 
 from __future__ import annotations
 
+from knarr.protos.knarr import images_plain_pb2
 from knarr.rpc.blocking_client import Service
 from knarr.rpc.lite_protobuf import load_protos
-from protos.knarr import images_plain_pb2
 
 _CONTRACT = load_protos(images_plain_pb2)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from protos.calls_pb2 import StreamCall
-    from protos.knarr import images_pb2 as pb
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.calls_pb2 import StreamCall
+    from knarr.protos.knarr import images_pb2 as pb
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 else:
     pb, ImagesStub = _CONTRACT, object
 
@@ -29,7 +29,7 @@ class _Images(Service, ImagesStub):
     def Pull(self, request: pb.PullRequest, /, **options: object) -> StreamCall[pb.Progress]:
         """See images.proto."""
         if "auth" not in vars(request):
-            from ctl.client.images.credentials import find_login
+            from knarr.ctl.client.images.credentials import find_login
 
             login = find_login(request.image)
             if login is not None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ctl.client.images.client import images_at
-from ctl.client.images.docker_contexts import warn_about_ignored_settings
-from ctl.lib.errors import RpcErrorTranslator
-from ctl.lib.parsing import cli
+from knarr.ctl.client.images.client import images_at
+from knarr.ctl.client.images.docker_contexts import warn_about_ignored_settings
+from knarr.ctl.lib.errors import RpcErrorTranslator
+from knarr.ctl.lib.parsing import cli
 from knarr.rpc.blocking_client import run_blocking
 
 TYPE_CHECKING = False
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
     from typing import Any
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
     Names = Sequence[str] | None
 

@@ -10,7 +10,6 @@ import os
 import sys
 from types import SimpleNamespace
 
-from ctl.lib.errors import CtlError
 from knarr.containers.image_names import (
     DOCKER_HUB,
     HUB_LOGIN_KEY,
@@ -19,6 +18,7 @@ from knarr.containers.image_names import (
     login_host,
     repository_of,
 )
+from knarr.ctl.lib.errors import CtlError
 from knarr.storage.user_files import read_repeatably
 
 TYPE_CHECKING = False
@@ -261,7 +261,7 @@ def query_helper(helper: str, registry: str) -> Login | None:
 
 def warn_once(text: str) -> None:
     """Print a warning, unless this process has printed it before: a command reads the files several times."""
-    from ctl.lib.sanitize import printable
+    from knarr.ctl.lib.sanitize import printable
     from knarr.formats.redaction import redact
 
     if text not in _warned:

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import os
 
-from ctl.client.images.credentials import docker_config_file, read_config, read_config_or_warn, warn_once
-from ctl.lib.errors import CtlError
+from knarr.ctl.client.images.credentials import docker_config_file, read_config, read_config_or_warn, warn_once
+from knarr.ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ Source: docs.docker.com, "Docker contexts", and the files that ``docker context 
 
 import os
 
-from ctl.client.images.credentials import docker_config_file, read_config, warn_once
-from ctl.lib.errors import CtlError
+from knarr.ctl.client.images.credentials import docker_config_file, read_config, warn_once
+from knarr.ctl.lib.errors import CtlError
 
 # ruff: noqa: PTH120
 # Importing pathlib takes longer than most commands that need this module.

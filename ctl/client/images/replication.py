@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from ctl.client.images.client import images_at, pb
-from ctl.lib.errors import CtlError, RpcErrorTranslator
 from knarr.containers.image_names import familiar
 from knarr.containers.image_replication import is_knarr_runtime, replicate_images
+from knarr.ctl.client.images.client import images_at, pb
+from knarr.ctl.lib.errors import CtlError, RpcErrorTranslator
 
 
 async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path | None = None) -> None:

@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from control.api import meta
-from control.api.fieldmanager import fieldsets, managedfields
-from control.api.fieldmanager.managedfields import APPLY, UPDATE, Entry
-from control.api.serialization.encode import to_json
-from control.client import Client, errors
-from control.commands.apply import LAST_APPLIED
-from ctl.client.field_managers import SERVER_SIDE_MANAGER
+from knarr.control.api import meta
+from knarr.control.api.fieldmanager import fieldsets, managedfields
+from knarr.control.api.fieldmanager.managedfields import APPLY, UPDATE, Entry
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.client import Client, errors
+from knarr.control.commands.apply import LAST_APPLIED
+from knarr.ctl.client.field_managers import SERVER_SIDE_MANAGER
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 ANNOTATION_MANAGER = "kubectl-last-applied"
 """Owns the annotation of client-side apply, so that a migration to the default manager does not remove it."""

@@ -15,14 +15,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from control.api.codec import DecodeError, yaml_documents
-from control.api.kinds import UnknownKind, by_kind
-from control.api.meta import condition_is
-from control.api.serialization.documents import Manifest
-from control.client import Client
-from ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version, run_helm
-from ctl.lib.console.text_files import read_text
-from ctl.lib.errors import CtlError, fail
+from knarr.control.api.codec import DecodeError, yaml_documents
+from knarr.control.api.kinds import UnknownKind, by_kind
+from knarr.control.api.meta import condition_is
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.client import Client
+from knarr.ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version, run_helm
+from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.errors import CtlError, fail
 from knarr.rpc.blocking_client import run_blocking
 
 CHART_FILE = "Chart.yaml"

@@ -1,6 +1,6 @@
 """Client-side ``why`` and ``tree``, for Kubernetes clusters whose API server does not provide them.
 
-The functions of ``control.insight`` do the work, with the objects that the user may list. They cannot determine why an
+The functions of ``control/insight`` do the work, with the objects that the user may list. They cannot determine why an
 object was deleted, or the state in which the scheduler chose a node. Sockets, probes and callers need knarr's kubelet,
 and the permission to get ``nodes/proxy``.
 """
@@ -14,23 +14,23 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from control.api.gateway.names import GROUP as GATEWAY_API
-from control.api.gateway.names import is_gateway_service
-from control.api.kind import Kind
-from control.api.kinds import KNOWN, by_kind
-from control.client import Client, errors
-from control.insight.cluster_view import ClusterView, NodeQuery, log_lines, log_request
-from control.insight.gatewayapi import gateway_kind
-from control.insight.node_queries import ROUNDS, run_query, timeout_of
-from control.insight.overview import overview
-from control.insight.tree import tree as grow
-from control.insight.why import why as explain
-from ctl.client.objects.discovery import discover_gateway_api
+from knarr.control.api.gateway.names import GROUP as GATEWAY_API
+from knarr.control.api.gateway.names import is_gateway_service
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import KNOWN, by_kind
+from knarr.control.client import Client, errors
+from knarr.control.insight.cluster_view import ClusterView, NodeQuery, log_lines, log_request
+from knarr.control.insight.gatewayapi import gateway_kind
+from knarr.control.insight.node_queries import ROUNDS, run_query, timeout_of
+from knarr.control.insight.overview import overview
+from knarr.control.insight.tree import tree as grow
+from knarr.control.insight.why import why as explain
+from knarr.ctl.client.objects.discovery import discover_gateway_api
+from knarr.protos.k8s.authorization_v1_pb2 import SubjectAccessReview
+from knarr.protos.k8s.core_v1_pb2 import Node
+from knarr.protos.knarr import insight_pb2 as pb
+from knarr.protos.knarr import node_pb2
 from knarr.rpc.blocking_client import run_blocking
-from protos.k8s.authorization_v1_pb2 import SubjectAccessReview
-from protos.k8s.core_v1_pb2 import Node
-from protos.knarr import insight_pb2 as pb
-from protos.knarr import node_pb2
 
 PAGE = 500
 CONCURRENCY = 8
@@ -108,7 +108,7 @@ async def _query(client: Client, cluster: ClusterView, question: NodeQuery) -> o
 
 
 class _NodeProxy:
-    """The ``Kubelets`` behind the API server's node proxy (``control.kubelet.api.diagnostics``)."""
+    """The ``Kubelets`` behind the API server's node proxy (``knarr.control.kubelet.api.diagnostics``)."""
 
     def __init__(self, client: Client) -> None:
         self._client = client

@@ -3,9 +3,9 @@
 Source: kubectl's profiles "general" and "sysadmin".
 """
 
-from control.api.codec import to_json
-from ctl.lib.errors import CtlError
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import to_json
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s import core_v1_pb2 as core
 
 PROFILES = ("general", "sysadmin")
 """Privileges of the container: ``general`` may trace other processes, ``sysadmin`` may do everything."""

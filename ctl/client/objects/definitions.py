@@ -6,10 +6,10 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from control.api.kinds import by_message
-from control.api.serialization.documents import Manifest
-from control.client import Client, errors
-from ctl.client.objects.manifests import DEFINITION
+from knarr.control.api.kinds import by_message
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.client import Client, errors
+from knarr.ctl.client.objects.manifests import DEFINITION
 
 ESTABLISHED_S = 30
 POLL_S = 0.05

@@ -4,8 +4,8 @@ import math
 import time
 from contextlib import aclosing
 
-from control.client import Client, errors
-from ctl.client.objects.targets import Target
+from knarr.control.client import Client, errors
+from knarr.ctl.client.objects.targets import Target
 
 WATCH_S = 300
 """The duration of one watch for a deletion. After that, another one starts."""

@@ -1,14 +1,14 @@
 """Looks up custom kinds on the server when a command line or a manifest names a kind that is not built in."""
 
-from control.api import errors
-from control.api.kinds import KNOWN
-from ctl.client.config import NoCluster
-from ctl.client.context import Context
+from knarr.control.api import errors
+from knarr.control.api.kinds import KNOWN
+from knarr.ctl.client.config import NoCluster
+from knarr.ctl.client.context import Context
 from knarr.rpc.blocking_client import run_blocking
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from control.client import Client
+    from knarr.control.client import Client
 
 
 class KindDiscovery:
@@ -36,7 +36,7 @@ class KindDiscovery:
                 raise
 
     async def _learn(self, name: str) -> None:
-        from control.client import Client
+        from knarr.control.client import Client
 
         async with self._context.client(blocking=True) as client:
             if await client.learn(name) or not await _has_aggregated_apis(client):
@@ -50,9 +50,9 @@ class KindDiscovery:
 
 async def discover_gateway_api(client: "Client") -> None:
     """Define the Gateway API kinds that the server has, for reading. Discovery is much smaller than their CRDs."""
-    from control.api.custom.definitions import kinds_of
-    from control.api.gateway.names import GROUP
-    from control.client.http.discovery import synthesize_definitions
+    from knarr.control.api.custom.definitions import kinds_of
+    from knarr.control.api.gateway.names import GROUP
+    from knarr.control.client.http.discovery import synthesize_definitions
 
     served = [resource for resource in await client.resources() if resource.type.api_version.startswith(f"{GROUP}/")]
     for resource in served:
@@ -63,7 +63,7 @@ async def discover_gateway_api(client: "Client") -> None:
 
 async def _has_aggregated_apis(client: "Client") -> bool:
     """Whether a cluster accessed over gRPC has aggregated API services, whose kinds only its HTTP API serves."""
-    from protos.k8s.apiregistration_v1_pb2 import APIService
+    from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 
     if client.is_http:
         return False

@@ -3,15 +3,15 @@
 import asyncio
 from typing import TYPE_CHECKING
 
-from control.client import Client
-from ctl.client.objects.resources import one_object
-from ctl.lib.errors import CtlError
 from knarr.concurrency.tasks import cancel_and_wait
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2 as stream
+from knarr.control.client import Client
+from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import stream_pb2 as stream
 
 if TYPE_CHECKING:
-    from protos.calls_pb2 import StreamCall
+    from knarr.protos.calls_pb2 import StreamCall
 
 CHUNK_BYTES = 32 << 10
 

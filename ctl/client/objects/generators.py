@@ -7,17 +7,17 @@ from collections.abc import Mapping, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from control.api.formats.quantity import QuantityError, canonical
-from control.api.formats.selector_parser import SelectorError, label_terms
-from control.api.kind import Kind
-from ctl.lib.errors import CtlError
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.autoscaling_v2_pb2 import HorizontalPodAutoscaler
-from protos.k8s.intstr_pb2 import IntOrString
-from protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.control.api.formats.quantity import QuantityError, canonical
+from knarr.control.api.formats.selector_parser import SelectorError, label_terms
+from knarr.control.api.kind import Kind
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.autoscaling_v2_pb2 import HorizontalPodAutoscaler
+from knarr.protos.k8s.intstr_pb2 import IntOrString
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 RFC1123_LABEL = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 RFC1035_LABEL = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")

@@ -9,19 +9,19 @@ from glob import glob
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.api.codec import DecodeError, from_json, yaml_documents
-from control.api.groups.addons import INSTALL_HINT
-from control.api.kinds import by_message, define
-from control.api.serialization.documents import Manifest, parse_manifests
-from ctl.client.context import Context
-from ctl.client.objects.resources import Request, parse_requests
-from ctl.lib.console.text_files import SUFFIXES, download, read_stdin, read_text, text_of
-from ctl.lib.errors import CtlError
-from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
-from ctl.lib.parsing import cli
+from knarr.control.api.codec import DecodeError, from_json, yaml_documents
+from knarr.control.api.groups.addons import INSTALL_HINT
+from knarr.control.api.kinds import by_message, define
+from knarr.control.api.serialization.documents import Manifest, parse_manifests
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.resources import Request, parse_requests
+from knarr.ctl.lib.console.text_files import SUFFIXES, download, read_stdin, read_text, text_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from control.api.meta import ObjectT
+    from knarr.control.api.meta import ObjectT
 
 DEFINITION = "CustomResourceDefinition"
 KUSTOMIZE = "kustomize.config.k8s.io/"
@@ -91,7 +91,7 @@ def read_manifests(
         raise CtlError(f"no objects in {', '.join('standard input' if name == '-' else name for name in files)}")
     if not selector:
         return manifests
-    from control.api.formats.selectors import parse_labels
+    from knarr.control.api.formats.selectors import parse_labels
 
     labels = parse_labels(selector)
     return [manifest for manifest in manifests if labels.matches(manifest.obj.metadata.labels)]
@@ -103,7 +103,7 @@ def _texts(files: Sequence[str], recursive: bool, sources: set[Path]) -> Iterato
             yield name, name.text
             continue
         if isinstance(name, Kustomization):
-            from ctl.lib.kustomize.build import build
+            from knarr.ctl.lib.kustomize.build import build
 
             yield f"the kustomization {name}", build(Path(name), sources)
             continue
@@ -160,10 +160,10 @@ def _parse(name: str, text: str, validation: str) -> list[Manifest]:
 
 def _register_custom_kinds(text: str) -> None:
     """Register the custom kinds that a manifest defines, because any file may contain objects of these kinds."""
-    from control.api.custom.definitions import kinds_of
-    from control.api.custom.status import accept_names
-    from control.api.defaults import set_defaults
-    from control.api.validation import validate
+    from knarr.control.api.custom.definitions import kinds_of
+    from knarr.control.api.custom.status import accept_names
+    from knarr.control.api.defaults import set_defaults
+    from knarr.control.api.validation import validate
 
     documents = list(yaml_documents(text))
     for data in documents:  # the items of a List are appended during the loop

@@ -6,16 +6,16 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from control.api.kinds import by_message
-from control.api.pods.staticpods import is_mirror
-from control.client import Client, errors
-from control.commands.listing import list_all
-from ctl.client.objects.deletion import wait_until_gone
-from ctl.client.objects.output import dry_run_note
-from ctl.client.objects.targets import Target
-from ctl.lib.errors import CtlError, explain
-from ctl.lib.parsing import cli
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.kinds import by_message
+from knarr.control.api.pods.staticpods import is_mirror
+from knarr.control.client import Client, errors
+from knarr.control.commands.listing import list_all
+from knarr.ctl.client.objects.deletion import wait_until_gone
+from knarr.ctl.client.objects.output import dry_run_note
+from knarr.ctl.client.objects.targets import Target
+from knarr.ctl.lib.errors import CtlError, explain
+from knarr.ctl.lib.parsing import cli
+from knarr.protos.k8s import core_v1_pb2 as core
 
 RETRY_S = 5.0
 """Seconds before an eviction that a disruption budget refused is tried again."""

@@ -5,18 +5,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.api.codec import to_json
-from control.api.kinds import by_message
-from control.api.serialization.encode import without_managed_fields
-from control.commands.output import json_text, list_of, to_yaml
-from ctl.client.objects.resources import full_name
-from ctl.lib.console.text_files import read_text
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.flags import FORMATS
-from ctl.lib.printing.templates import fill
+from knarr.control.api.codec import to_json
+from knarr.control.api.kinds import by_message
+from knarr.control.api.serialization.encode import without_managed_fields
+from knarr.control.commands.output import json_text, list_of, to_yaml
+from knarr.ctl.client.objects.resources import full_name
+from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.flags import FORMATS
+from knarr.ctl.lib.printing.templates import fill
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 EXAMPLES = {
     "jsonpath": "{.metadata.name}",
@@ -96,7 +96,7 @@ def format_document(output: Output, document: dict[str, Any], headers: bool = Tr
     if output.form == "yaml":
         return to_yaml(document)
     if output.form == "kyaml":
-        from control.commands import kyaml
+        from knarr.control.commands import kyaml
 
         return kyaml.dump(document)
     return fill(output.form, output.argument, document, headers)
@@ -105,7 +105,7 @@ def format_document(output: Output, document: dict[str, Any], headers: bool = Tr
 def sort_key(path: str) -> Callable[[Any], tuple[int, Any]]:
     """A key for ``--sort-by``: numbers before text, quantities and times by value, objects without the field first."""
 
-    from control.api.formats import jsonpath
+    from knarr.control.api.formats import jsonpath
 
     def key(obj: "ApiObject") -> tuple[int, Any]:
         try:
@@ -120,7 +120,7 @@ def sort_key(path: str) -> Callable[[Any], tuple[int, Any]]:
 def _rank(value: Any) -> tuple[int, Any]:
     if isinstance(value, (int, float)):
         return (1, value)
-    from control.api.formats import jsonpath, quantity
+    from knarr.control.api.formats import jsonpath, quantity
 
     try:
         return (1, quantity.parse(value))
@@ -140,7 +140,7 @@ def warnings_about(obj: Any) -> str:
     have any."""
     if by_message(obj).native != "CustomResourceDefinition":
         return ""
-    from control.api.custom.status import warnings_of
+    from knarr.control.api.custom.status import warnings_of
 
     return "".join(f"Warning: {text}\n" for text in warnings_of(obj))
 

@@ -6,17 +6,17 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from control.api.formats.selectors import selector_of
-from control.api.kinds import by_name
-from control.client import Client, errors
-from control.commands.listing import list_all
-from ctl.client.objects.resources import full_name, one_object
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.formats.selectors import selector_of
+from knarr.control.api.kinds import by_name
+from knarr.control.client import Client, errors
+from knarr.control.commands.listing import list_all
+from knarr.ctl.client.objects.resources import full_name, one_object
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
 WORKLOADS = ("deployments", "statefulsets", "daemonsets", "replicationcontrollers", "jobs")
@@ -65,7 +65,7 @@ async def resolve_pod(
 
 async def pods_of(client: Client, obj: ApiObject) -> list[core.Pod]:
     """The pods that ``obj`` selects. Raises CtlError if it has no selector."""
-    from control.api.kinds import KINDS
+    from knarr.control.api.kinds import KINDS
 
     pods = next(kind for kind in KINDS if kind.kind == "Pod")
     return await list_all(client, pods, obj.metadata.namespace, selector_text(obj))

@@ -4,15 +4,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from control.api.groups.addons import missing_crd_hint
-from control.api.kind import Kind
-from control.api.kinds import UnknownKind, by_name, in_category
-from control.commands.messages import format_name
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.parser import FILES
+from knarr.control.api.groups.addons import missing_crd_hint
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import UnknownKind, by_name, in_category
+from knarr.control.commands.messages import format_name
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.parser import FILES
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 
 @dataclass(frozen=True)
@@ -94,6 +94,6 @@ def one_object(arguments: Sequence[str], default: str | None = None) -> tuple[Ki
 
 def full_name(obj: "ApiObject") -> str:
     """The object's ``kind.group/name``, as kubectl prints it."""
-    from control.api.kinds import by_message
+    from knarr.control.api.kinds import by_message
 
     return format_name(by_message(obj), obj.metadata.name)

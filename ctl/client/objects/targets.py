@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TypedDict
 
-from control.api.kind import Kind
-from control.client import Client
-from control.commands.listing import list_all
-from ctl.client.context import Context
-from ctl.client.objects.manifests import requests_of
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.flags import refuse_with, selection, warn_ignored
+from knarr.control.api.kind import Kind
+from knarr.control.client import Client
+from knarr.control.commands.listing import list_all
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.manifests import requests_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.flags import refuse_with, selection, warn_ignored
 
 __all__ = ["Target", "find_targets", "selection"]
 
@@ -80,7 +80,7 @@ async def find_targets(
 
 async def _filter_by_labels(client: Client, targets: Sequence[Target], selector: str) -> list[Target]:
     """The targets whose live labels match. Raises NotFound for one that does not exist."""
-    from control.api.formats.selectors import parse_labels
+    from knarr.control.api.formats.selectors import parse_labels
 
     labels = parse_labels(selector)
     return [

@@ -5,24 +5,24 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.api import meta
-from control.api.gateway import names
-from control.api.kind import Kind
-from control.api.kinds import by_name
-from control.api.networking import ingress
-from control.client import Client, errors
-from control.insight import gatewayapi
-from ctl.client.urls import targets
-from ctl.client.urls.listeners import is_listening
-from ctl.client.urls.model import DEFAULT_PORTS, NotReady, Target
-from ctl.client.urls.published import service_name
-from ctl.local.host.port_forwarder import service_ports
-from protos.k8s.core_v1_pb2 import Node, Pod, Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.control.api import meta
+from knarr.control.api.gateway import names
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import by_name
+from knarr.control.api.networking import ingress
+from knarr.control.client import Client, errors
+from knarr.control.insight import gatewayapi
+from knarr.ctl.client.urls import targets
+from knarr.ctl.client.urls.listeners import is_listening
+from knarr.ctl.client.urls.model import DEFAULT_PORTS, NotReady, Target
+from knarr.ctl.client.urls.published import service_name
+from knarr.ctl.local.host.port_forwarder import service_ports
+from knarr.protos.k8s.core_v1_pb2 import Node, Pod, Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 if TYPE_CHECKING:
-    from control.api.meta import ObjectT
-    from protos.knarr.custom_pb2 import CustomObject
+    from knarr.control.api.meta import ObjectT
+    from knarr.protos.knarr.custom_pb2 import CustomObject
 
 NODES_PAGE = 20
 

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Any
 
-from ctl.client.docker.engine import Client, path_of
-from ctl.client.urls.model import NotReady, Socket, Target, scheme_of
-from ctl.lib.errors import CtlError
-from ctl.local.host.port_forwarder.plan import ANY
+from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.urls.model import NotReady, Socket, Target, scheme_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.port_forwarder.plan import ANY
 
 
 def published_targets(details: Mapping[str, Any]) -> dict[int, Target]:

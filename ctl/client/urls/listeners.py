@@ -8,8 +8,8 @@ import socket
 from contextlib import closing
 
 from knarr.linux.port_holder import servers
+from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of
-from protos.k8s.core_v1_pb2 import Pod
 
 TIMEOUT_S = 5.0
 
@@ -31,7 +31,7 @@ async def is_listening(pod: Pod, host_port: int, runtime: str) -> bool:
 
 
 async def _pid_of(container_id: str, runtime: str) -> int:
-    from protos.cri import runtime_pb2 as cri
+    from knarr.protos.cri import runtime_pb2 as cri
 
     methods = methods_of(cri.DESCRIPTOR.services_by_name["RuntimeService"])
     request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)

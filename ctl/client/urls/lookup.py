@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
 
-from ctl.client.context import Context
-from ctl.client.urls.model import NotReady, Target, Url
-from ctl.client.urls.reach import Shell, Unreachable, is_local
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.urls.model import NotReady, Target, Url
+from knarr.ctl.client.urls.reach import Shell, Unreachable, is_local
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 EXPOSABLE = ("Pod", "Deployment", "ReplicaSet", "ReplicationController")
 POLL_S = 0.2
@@ -98,7 +98,7 @@ async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Resu
 
 def forwarder_report_dir(state_dir: Path) -> Path | None:
     """The directory of the port forwarder's report, if this shell is outside of the cluster's network namespace."""
-    from ctl.local.state.layout import Layout
+    from knarr.ctl.local.state.layout import Layout
 
     layout = Layout(state_dir)
     return layout.logs if os.geteuid() != 0 and os.path.exists(layout.rootless) else None  # noqa: PTH110 - never raises
@@ -106,10 +106,10 @@ def forwarder_report_dir(state_dir: Path) -> Path | None:
 
 async def find_type(context: Context, name: str) -> str:
     """Whether a Service, an Ingress or a container has this name, in this order. Raises CtlError if none has."""
-    from control.client import errors
-    from ctl.client.docker.engine import connect, path_of
-    from protos.k8s.core_v1_pb2 import Service
-    from protos.k8s.networking_v1_pb2 import Ingress
+    from knarr.control.client import errors
+    from knarr.ctl.client.docker.engine import connect, path_of
+    from knarr.protos.k8s.core_v1_pb2 import Service
+    from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
     cause = ""
     try:
@@ -133,9 +133,9 @@ async def object_urls(
     context: Context, words: Sequence[str], every: bool, timeout_s: float, warn: Callable[[str], object] = _warn
 ) -> list[Url]:
     """The URLs of the object that ``words`` name, such as ``["service/web"]``. Run it with ``run_blocking``."""
-    from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
-    from ctl.client.objects.resources import one_object
-    from ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests
+    from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
+    from knarr.ctl.client.objects.resources import one_object
+    from knarr.ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests
 
     namespace, server = context.current_namespace(), context.target().server
     host = urlsplit(server if "://" in server else f"//{server}").hostname or ""
@@ -169,8 +169,8 @@ async def object_urls(
 
 def local_state_dir(context: Context) -> Path | None:
     """The state directory of the selected cluster, if it is on this host."""
-    from control.client.kubeconfig import entries, mark_of
-    from ctl.client.config_source import source_of
+    from knarr.control.client.kubeconfig import entries, mark_of
+    from knarr.ctl.client.config_source import source_of
 
     if context.is_own_cluster():
         return context.layout.state_dir
@@ -185,8 +185,8 @@ def local_state_dir(context: Context) -> Path | None:
 
 async def container_urls(context: Context, name: str, every: bool, timeout_s: float) -> list[Url]:
     """The URLs of a container's published ports. Run it with ``run_blocking``."""
-    from ctl.client.docker.engine import connect
-    from ctl.client.urls.container import Container
+    from knarr.ctl.client.docker.engine import connect
+    from knarr.ctl.client.urls.container import Container
 
     subject, report_dir = Container(connect(context), name), forwarder_report_dir(context.layout.state_dir)
     advice = f"For details, run: ctl container logs {name}"

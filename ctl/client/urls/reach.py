@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.client.urls.model import Socket, Target, Url
-from ctl.lib.errors import CtlError
-from ctl.local.host.port_forwarder import service_ports
-from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port, is_loopback
-from ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
-from ctl.local.host.ports import find_node_port_conflict, find_other_cluster, have_same_listener, is_shadowed
+from knarr.ctl.client.urls.model import Socket, Target, Url
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.port_forwarder import service_ports
+from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port, is_loopback
+from knarr.ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
+from knarr.ctl.local.host.ports import find_node_port_conflict, find_other_cluster, have_same_listener, is_shadowed
 from knarr.linux.addresses import source_address
 from knarr.linux.port_holder import servers
 

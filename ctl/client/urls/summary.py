@@ -4,15 +4,15 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
-from control.api.kind import Kind
-from control.client import Client, errors
-from ctl.client.context import Context
-from ctl.client.urls.cluster import ClusterObject, has_url
-from ctl.client.urls.lookup import forwarder_report_dir, local_state_dir
-from ctl.client.urls.model import NotReady, Socket, Target, Url
-from ctl.client.urls.reach import Shell, Unreachable
-from ctl.lib.errors import CtlError
-from ctl.local.host.port_forwarder.plan import LOCALHOST, Port, plan_inward
+from knarr.control.api.kind import Kind
+from knarr.control.client import Client, errors
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.urls.cluster import ClusterObject, has_url
+from knarr.ctl.client.urls.lookup import forwarder_report_dir, local_state_dir
+from knarr.ctl.client.urls.model import NotReady, Socket, Target, Url
+from knarr.ctl.client.urls.reach import Shell, Unreachable
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.port_forwarder.plan import LOCALHOST, Port, plan_inward
 
 UNPRIVILEGED_PORTS = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 

@@ -8,17 +8,17 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
-from control.api import meta
-from control.insight import gatewayapi
-from ctl.client.urls.model import DEFAULT_PORTS, NotReady, Socket, Target, scheme_of
-from ctl.client.urls.published import HOST_PORTS
-from ctl.lib.errors import CtlError
-from ctl.local.host.port_forwarder.plan import ANY
-from protos.k8s.core_v1_pb2 import Node, Service
-from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend
+from knarr.control.api import meta
+from knarr.control.insight import gatewayapi
+from knarr.ctl.client.urls.model import DEFAULT_PORTS, NotReady, Socket, Target, scheme_of
+from knarr.ctl.client.urls.published import HOST_PORTS
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.port_forwarder.plan import ANY
+from knarr.protos.k8s.core_v1_pb2 import Node, Service
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend
 
 if TYPE_CHECKING:
-    from protos.knarr.custom_pb2 import CustomObject
+    from knarr.protos.knarr.custom_pb2 import CustomObject
 
 
 NODES_MAX = 3

@@ -12,9 +12,9 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 from pathlib import Path
 
-from ctl.client.objects.charts import CHART_FILE
-from ctl.client.objects.manifests import Kustomization
-from ctl.dev.discovery.files import (
+from knarr.ctl.client.objects.charts import CHART_FILE
+from knarr.ctl.client.objects.manifests import Kustomization
+from knarr.ctl.dev.discovery.files import (
     has_compose_name,
     is_manifest,
     is_skaffold_file,
@@ -23,10 +23,10 @@ from ctl.dev.discovery.files import (
     project_files,
     words_of,
 )
-from ctl.dev.workloads import template_of
-from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
-from ctl.projects.build.context import find_dockerfile
-from ctl.projects.compose.loader import NAMES, OVERRIDES
+from knarr.ctl.dev.workloads import template_of
+from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.compose.loader import NAMES, OVERRIDES
 
 COMMANDS_SHOWN = 15
 _KUBERNETES = re.compile(r"k8s|kube|kubernetes|manifests?|deploy|deployments?")

@@ -9,12 +9,12 @@ from os.path import relpath
 from pathlib import Path
 from typing import NamedTuple
 
-from ctl.dev.discovery.candidates import format_commands
-from ctl.dev.discovery.files import project_files, words_of
-from ctl.lib.errors import fail
-from ctl.projects.build.context import find_dockerfile
-from ctl.projects.build.inputs import read_inputs
-from ctl.projects.compose.progress import warn
+from knarr.ctl.dev.discovery.candidates import format_commands
+from knarr.ctl.dev.discovery.files import project_files, words_of
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.build.inputs import read_inputs
+from knarr.ctl.projects.compose.progress import warn
 
 _DOCKERFILE = re.compile(r"(?:(.+)[._-])?(?:docker|container)file(?:[._-](?!.*(?:dockerignore|\.md)$)(.+))?", re.I)
 _PACKAGING = re.compile(r"\.?docker|dockerfiles|build|package|packaging|deploy|deployments?|images?|containers?|k8s")

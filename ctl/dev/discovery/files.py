@@ -10,11 +10,11 @@ from typing import Any
 
 import yaml
 
-from control.api.codec import DecodeError
-from control.api.serialization import yaml_io
-from ctl.client.objects.manifests import HEAD_BYTES, has_objects
-from ctl.lib.console.text_files import read_text
-from ctl.lib.errors import CtlError
+from knarr.control.api.codec import DecodeError
+from knarr.control.api.serialization import yaml_io
+from knarr.ctl.client.objects.manifests import HEAD_BYTES, has_objects
+from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.errors import CtlError
 
 DEPTH_MAX = 5
 DIRECTORIES_MAX = 5000

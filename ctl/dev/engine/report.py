@@ -10,19 +10,19 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from control.insight.docker_subject import Container as Inspected
-from ctl.client.context import Context
-from ctl.client.docker import why
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
-from ctl.client.urls.container import published_targets
-from ctl.client.urls.lookup import forwarder_report_dir
-from ctl.client.urls.reach import Shell, Unreachable
-from ctl.dev.report import CHECK_S, STABLE_S, STARTUP_S, URL_TIMEOUT_S
-from ctl.dev.start_order import COMPLETED, HEALTHY
-from ctl.dev.status import ServiceStatus, State
-from ctl.projects.compose.progress import report_progress, warn
-from ctl.projects.engine.containers import Container
+from knarr.control.insight.docker_subject import Container as Inspected
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.docker import why
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.urls.container import published_targets
+from knarr.ctl.client.urls.lookup import forwarder_report_dir
+from knarr.ctl.client.urls.reach import Shell, Unreachable
+from knarr.ctl.dev.report import CHECK_S, STABLE_S, STARTUP_S, URL_TIMEOUT_S
+from knarr.ctl.dev.start_order import COMPLETED, HEALTHY
+from knarr.ctl.dev.status import ServiceStatus, State
+from knarr.ctl.projects.compose.progress import report_progress, warn
+from knarr.ctl.projects.engine.containers import Container
 
 FIRST_RUN_S = 1.0
 """How long a container that offers no other evidence must run to count as ready."""

@@ -13,20 +13,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
-from ctl.dev.continuity import DEPENDENCY_DIRECTORIES
-from ctl.dev.origin import ORIGIN, Origin, directory_of, project_id
-from ctl.dev.placement import Presence
-from ctl.dev.workloads import PROJECT
-from ctl.lib.errors import fail
-from ctl.projects.compose import labels
-from ctl.projects.compose.build_order import full_name
-from ctl.projects.compose.model import Service
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.project import Project
-from ctl.projects.compose.schema import Data
-from ctl.projects.engine.containers import (
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.dev.continuity import DEPENDENCY_DIRECTORIES
+from knarr.ctl.dev.origin import ORIGIN, Origin, directory_of, project_id
+from knarr.ctl.dev.placement import Presence
+from knarr.ctl.dev.workloads import PROJECT
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose import labels
+from knarr.ctl.projects.compose.build_order import full_name
+from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.engine.containers import (
     Container,
     containers_of,
     remove_container,
@@ -34,8 +34,8 @@ from ctl.projects.engine.containers import (
     run_in_reverse_order,
     stop_container,
 )
-from ctl.projects.engine.up import Up
-from ctl.projects.watch.images import Image
+from knarr.ctl.projects.engine.up import Up
+from knarr.ctl.projects.watch.images import Image
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Volume

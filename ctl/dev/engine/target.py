@@ -18,31 +18,31 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from control.client import Client, errors
-from ctl.client.context import Context
-from ctl.dev.application import load_compose_project
-from ctl.dev.choice import Selection
-from ctl.dev.compose import file_inode
-from ctl.dev.engine.report import Reporter
-from ctl.dev.engine.resources import LabeledUp, Resources
-from ctl.dev.logs import OLD_LINES, ServiceLogs
-from ctl.dev.start_order import GOALS, HEALTHY
-from ctl.dev.status import ServiceStatus
-from ctl.lib.errors import CtlError, explain, fail
-from ctl.projects.compose.build_order import full_name
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.loader import Options, load
-from ctl.projects.compose.model import Hook, Service
-from ctl.projects.compose.progress import report_detail, report_progress, warn
-from ctl.projects.compose.project import Project, replicas_of
-from ctl.projects.engine.containers import Container, stop_container
-from ctl.projects.engine.images import ensure_images, find
-from ctl.projects.engine.logs import Logs
-from ctl.projects.engine.target import Containers
-from ctl.projects.watch.dependencies import users_of
-from ctl.projects.watch.loop import Loop, Overlays
-from ctl.projects.watch.overlay import Overlay
-from ctl.projects.watch.rules import has_sync_rules
+from knarr.control.client import Client, errors
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev.application import load_compose_project
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.compose import file_inode
+from knarr.ctl.dev.engine.report import Reporter
+from knarr.ctl.dev.engine.resources import LabeledUp, Resources
+from knarr.ctl.dev.logs import OLD_LINES, ServiceLogs
+from knarr.ctl.dev.start_order import GOALS, HEALTHY
+from knarr.ctl.dev.status import ServiceStatus
+from knarr.ctl.lib.errors import CtlError, explain, fail
+from knarr.ctl.projects.compose.build_order import full_name
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.compose.model import Hook, Service
+from knarr.ctl.projects.compose.progress import report_detail, report_progress, warn
+from knarr.ctl.projects.compose.project import Project, replicas_of
+from knarr.ctl.projects.engine.containers import Container, stop_container
+from knarr.ctl.projects.engine.images import ensure_images, find
+from knarr.ctl.projects.engine.logs import Logs
+from knarr.ctl.projects.engine.target import Containers
+from knarr.ctl.projects.watch.dependencies import users_of
+from knarr.ctl.projects.watch.loop import Loop, Overlays
+from knarr.ctl.projects.watch.overlay import Overlay
+from knarr.ctl.projects.watch.rules import has_sync_rules
 from knarr.rpc.blocking_client import run_blocking
 
 

@@ -11,20 +11,20 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Any
 
-from control.api.meta import condition_is
-from control.client import Client
-from control.commands.apply import LAST_APPLIED
-from ctl.client.helm.history import History, is_revision, record_of, release_of, status_of
-from ctl.client.helm.program import run_helm
-from ctl.client.objects.charts import DELETE_POLICY, HOOK, INSTALL_EVENTS, Release, hook_events
-from ctl.dev.helm.rendered import deploy_arguments, objects_of, render, to_yaml, write_chart
-from ctl.dev.objects import CLAIM, RESOURCE_POLICY, SHARED_KINDS, Objects, is_kept, key_of_object
-from ctl.dev.workloads import CHART, PROJECT, Key, add_metadata, key_of
-from ctl.lib.errors import CtlError, fail
-from ctl.projects.compose.progress import report_progress, warn
-from ctl.projects.compose.schema import Data
-from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.core_v1_pb2 import Pod, Secret
+from knarr.control.api.meta import condition_is
+from knarr.control.client import Client
+from knarr.control.commands.apply import LAST_APPLIED
+from knarr.ctl.client.helm.history import History, is_revision, record_of, release_of, status_of
+from knarr.ctl.client.helm.program import run_helm
+from knarr.ctl.client.objects.charts import DELETE_POLICY, HOOK, INSTALL_EVENTS, Release, hook_events
+from knarr.ctl.dev.helm.rendered import deploy_arguments, objects_of, render, to_yaml, write_chart
+from knarr.ctl.dev.objects import CLAIM, RESOURCE_POLICY, SHARED_KINDS, Objects, is_kept, key_of_object
+from knarr.ctl.dev.workloads import CHART, PROJECT, Key, add_metadata, key_of
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.compose.progress import report_progress, warn
+from knarr.ctl.projects.compose.schema import Data
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import Pod, Secret
 
 DELETE_HOOK_TIMEOUT = "60s"
 KINDS_WITH_DATA = (CLAIM, *SHARED_KINDS)

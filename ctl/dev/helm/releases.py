@@ -22,21 +22,21 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from control.client import Client
-from ctl.client.helm.history import Record
-from ctl.client.helm.program import Helm
-from ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, hook_events, wait_until_established
-from ctl.dev.application import Application
-from ctl.dev.helm import ownership
-from ctl.dev.helm.rendered import deploy_arguments, write_chart
-from ctl.dev.helm.revision import Prepare, Request, Revision, prepare_revision
-from ctl.dev.objects import WEBHOOK_FAILURES, WEBHOOK_KINDS, Objects
-from ctl.dev.pods import Pods
-from ctl.dev.selection import providers
-from ctl.dev.workloads import Key, Version, Workload, chart_of, key_of, template_of
-from ctl.lib.errors import explain
-from ctl.projects.compose.progress import report_detail, report_progress
-from ctl.projects.compose.schema import Data
+from knarr.control.client import Client
+from knarr.ctl.client.helm.history import Record
+from knarr.ctl.client.helm.program import Helm
+from knarr.ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, hook_events, wait_until_established
+from knarr.ctl.dev.application import Application
+from knarr.ctl.dev.helm import ownership
+from knarr.ctl.dev.helm.rendered import deploy_arguments, write_chart
+from knarr.ctl.dev.helm.revision import Prepare, Request, Revision, prepare_revision
+from knarr.ctl.dev.objects import WEBHOOK_FAILURES, WEBHOOK_KINDS, Objects
+from knarr.ctl.dev.pods import Pods
+from knarr.ctl.dev.selection import providers
+from knarr.ctl.dev.workloads import Key, Version, Workload, chart_of, key_of, template_of
+from knarr.ctl.lib.errors import explain
+from knarr.ctl.projects.compose.progress import report_detail, report_progress
+from knarr.ctl.projects.compose.schema import Data
 from knarr.rpc.blocking_client import run_blocking
 
 GRACE_S = 10.0

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import yaml
 
-from ctl.client.helm.history import HISTORY_MAX, Record
-from ctl.client.helm.program import helm_version, run_helm
-from ctl.client.objects.charts import CHART_FILE, Release, in_namespace, parse_objects
-from ctl.dev.workloads import PROJECT
-from ctl.projects.compose.schema import Data
+from knarr.ctl.client.helm.history import HISTORY_MAX, Record
+from knarr.ctl.client.helm.program import helm_version, run_helm
+from knarr.ctl.client.objects.charts import CHART_FILE, Release, in_namespace, parse_objects
+from knarr.ctl.dev.workloads import PROJECT
+from knarr.ctl.projects.compose.schema import Data
 
 HOOK_TIMEOUT = "1h"
 """A hook's state is reported while it runs, and the next change interrupts it."""

@@ -6,16 +6,16 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from control.client import Client
-from ctl.client.helm.history import History, Record, record_of
-from ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, Release, hook_events
-from ctl.dev.charts import require_types
-from ctl.dev.helm import ownership
-from ctl.dev.helm.rendered import objects_of, render
-from ctl.dev.objects import Objects, with_encoded_data
-from ctl.dev.workloads import CHART, Key, Workload, add_metadata, key_of, template_of
-from ctl.projects.compose.progress import warn
-from ctl.projects.compose.schema import Data
+from knarr.control.client import Client
+from knarr.ctl.client.helm.history import History, Record, record_of
+from knarr.ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, Release, hook_events
+from knarr.ctl.dev.charts import require_types
+from knarr.ctl.dev.helm import ownership
+from knarr.ctl.dev.helm.rendered import objects_of, render
+from knarr.ctl.dev.objects import Objects, with_encoded_data
+from knarr.ctl.dev.workloads import CHART, Key, Workload, add_metadata, key_of, template_of
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.compose.schema import Data
 
 ATTEMPT = "knarr.dev/attempt"
 """An annotation of the pods of hooks, so that those of an earlier attempt are not taken for the current ones."""

@@ -5,14 +5,14 @@ from os.path import expanduser
 from pathlib import Path
 from typing import NamedTuple
 
-from ctl.dev.discovery.dockerfiles import ImageSource, base_name, dev_name, repository, sources_of_flags
-from ctl.dev.skaffold.config import Config, Module
-from ctl.lib.errors import fail
-from ctl.projects.build.context import find_dockerfile
-from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.model import Build, Model, model_of
-from ctl.projects.compose.progress import warn
-from ctl.projects.compose.schema import Data
+from knarr.ctl.dev.discovery.dockerfiles import ImageSource, base_name, dev_name, repository, sources_of_flags
+from knarr.ctl.dev.skaffold.config import Config, Module
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.compose.convert import object_name
+from knarr.ctl.projects.compose.model import Build, Model, model_of
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.compose.schema import Data
 
 
 class Artifact(NamedTuple):

@@ -11,18 +11,18 @@ from pathlib import Path
 
 import yaml
 
-from control.api.codec import DecodeError
-from control.api.serialization import yaml_io
-from ctl.dev.discovery.candidates import format_commands
-from ctl.dev.discovery.dockerfiles import base_name
-from ctl.dev.skaffold.profiles import active_profiles, apply_profile, is_for_local_clusters
-from ctl.dev.skaffold.schema import BUILDERS, CONFIG, PROFILE, Findings, Scalar, UnsupportedError, check
-from ctl.lib.console.text_files import read_text
-from ctl.lib.errors import CtlError, fail
-from ctl.lib.printing.go_template import Fields, render
-from ctl.projects.compose.interpolation import parse_env_file
-from ctl.projects.compose.progress import warn
-from ctl.projects.compose.schema import Data
+from knarr.control.api.codec import DecodeError
+from knarr.control.api.serialization import yaml_io
+from knarr.ctl.dev.discovery.candidates import format_commands
+from knarr.ctl.dev.discovery.dockerfiles import base_name
+from knarr.ctl.dev.skaffold.profiles import active_profiles, apply_profile, is_for_local_clusters
+from knarr.ctl.dev.skaffold.schema import BUILDERS, CONFIG, PROFILE, Findings, Scalar, UnsupportedError, check
+from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.printing.go_template import Fields, render
+from knarr.ctl.projects.compose.interpolation import parse_env_file
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.compose.schema import Data
 
 NAMES = ("skaffold.yaml", "skaffold.yml")
 

@@ -11,13 +11,13 @@ from typing import NamedTuple
 
 import grpc
 
-from control.client import Client, errors
-from ctl.client.objects.forwarding import find_port, service_of, splice
-from ctl.client.objects.pods import resolve_pod
-from ctl.dev.skaffold.pipeline import Forward
-from ctl.lib.errors import CtlError, fail
-from ctl.projects.compose.progress import report_progress, warn
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.control.client import Client, errors
+from knarr.ctl.client.objects.forwarding import find_port, service_of, splice
+from knarr.ctl.client.objects.pods import resolve_pod
+from knarr.ctl.dev.skaffold.pipeline import Forward
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.compose.progress import report_progress, warn
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 PORTS_TRIED = 10
 POD_TIMEOUT_S = 15.0

@@ -18,11 +18,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ctl.dev.discovery.files import is_skaffold_file
-from ctl.dev.skaffold.pipeline import Hook
-from ctl.lib.errors import fail
-from ctl.projects.compose.progress import warn
-from ctl.projects.watch.files import Change
+from knarr.ctl.dev.discovery.files import is_skaffold_file
+from knarr.ctl.dev.skaffold.pipeline import Hook
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.watch.files import Change
 
 CLOCK_REALTIME_COARSE = 5
 """The clock of file times, which lags behind the usual one."""

@@ -12,18 +12,18 @@ from graphlib import CycleError, TopologicalSorter
 from os.path import expanduser
 from pathlib import Path
 
-from ctl.client.objects.charts import Release, is_chart
-from ctl.client.objects.manifests import Kustomization, read_manifests
-from ctl.dev.discovery.dockerfiles import dev_name
-from ctl.dev.discovery.files import is_other_configuration
-from ctl.dev.skaffold.config import Config, Module
-from ctl.dev.skaffold.schema import Scalar
-from ctl.dev.workloads import key_of
-from ctl.lib.console.text_files import SUFFIXES
-from ctl.lib.errors import fail
-from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
-from ctl.projects.compose.progress import warn
-from ctl.projects.compose.schema import Data
+from knarr.ctl.client.objects.charts import Release, is_chart
+from knarr.ctl.client.objects.manifests import Kustomization, read_manifests
+from knarr.ctl.dev.discovery.dockerfiles import dev_name
+from knarr.ctl.dev.discovery.files import is_other_configuration
+from knarr.ctl.dev.skaffold.config import Config, Module
+from knarr.ctl.dev.skaffold.schema import Scalar
+from knarr.ctl.dev.workloads import key_of
+from knarr.ctl.lib.console.text_files import SUFFIXES
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.compose.schema import Data
 
 DEFAULT_MANIFESTS = "k8s/*.yaml"
 

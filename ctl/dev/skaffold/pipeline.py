@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from ctl.dev.skaffold.artifacts import Artifact
-from ctl.dev.skaffold.config import Config, Module
-from ctl.lib.errors import fail
-from ctl.projects.compose.schema import Data
+from knarr.ctl.dev.skaffold.artifacts import Artifact
+from knarr.ctl.dev.skaffold.config import Config, Module
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.schema import Data
 
 FORWARDED_KINDS = (
     "service",

@@ -5,10 +5,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from control.api.patching.patch import PatchError, apply_operations
-from ctl.dev.skaffold.schema import PIPELINE
-from ctl.lib.errors import fail
-from ctl.projects.compose.schema import Data
+from knarr.control.api.patching.patch import PatchError, apply_operations
+from knarr.ctl.dev.skaffold.schema import PIPELINE
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.schema import Data
 
 KUBE_CONTEXT = "knarr"
 """The context that activations are compared with, whichever kubectl has selected."""

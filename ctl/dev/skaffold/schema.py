@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from difflib import get_close_matches
 from typing import Any
 
-from ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.errors import CtlError, fail
 
 
 class UnsupportedError(CtlError):

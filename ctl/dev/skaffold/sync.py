@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 
-from ctl.projects.build.inputs import Inputs
-from ctl.projects.compose.schema import Data
+from knarr.ctl.projects.build.inputs import Inputs
+from knarr.ctl.projects.compose.schema import Data
 
 _ARCHIVE = re.compile(r"\.(tar(\.\w+)?|tgz)$")
 """ADD unpacks these, which a sync would not."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import cycle
 
-from ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.console.fd_output import write_all
 
 COLORS = (36, 33, 32, 35, 34)
 SOURCES_MAX = 1000

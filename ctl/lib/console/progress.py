@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import sys
 
-from ctl.lib.sanitize import printable
+from knarr.ctl.lib.sanitize import printable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import SimpleNamespace
     from typing import TextIO
 
-    from ctl.lib.console.tty_progress import LiveSteps
-    from protos.knarr.images_pb2 import Progress
+    from knarr.ctl.lib.console.tty_progress import LiveSteps
+    from knarr.protos.knarr.images_pb2 import Progress
 
 
 _BAR_CHARACTERS = 30
@@ -66,7 +66,7 @@ def _state(progress: Progress | SimpleNamespace) -> str:
     word = _STATUS_LABELS.get(progress.status, progress.status)
     if progress.status not in ("downloading", "pushing") or not progress.total_bytes:
         return word
-    from ctl.lib.printing.formatting import human_size  # here, because it imports all of ctl cri
+    from knarr.ctl.lib.printing.formatting import human_size  # here, because it imports all of ctl cri
 
     done = min(progress.current_bytes / progress.total_bytes, 1)
     bar = ("=" * int(done * _BAR_CHARACTERS) + ">").ljust(_BAR_CHARACTERS + 1)[: _BAR_CHARACTERS + 1]
@@ -77,7 +77,7 @@ def build_display(out: TextIO, style: str = "auto", quiet: bool = False, explain
     """The display of a build: ``tty`` changes lines in place, ``plain`` prints them one after another, ``auto`` chooses
     by whether ``out`` is a terminal."""
     if style == "tty" or (style == "auto" and out.isatty() and not quiet):
-        from ctl.lib.console.tty_progress import LiveSteps
+        from knarr.ctl.lib.console.tty_progress import LiveSteps
 
         return LiveSteps(out, explain)
     return Steps(out, quiet, explain)

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
-from ctl.lib.errors import CtlError
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
+from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.tls import default_context
 from knarr.streams.channels import STDOUT
 from knarr.streams.client import PROTOCOLS, CommandClient, ForwardFailed, PortForwardClient, unverified_tls

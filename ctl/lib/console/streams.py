@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import grpc
 
-from control.client import Client
-from ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
-from ctl.lib.errors import CtlError
 from knarr.concurrency.tasks import cancel_and_wait
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2 as stream
+from knarr.control.client import Client
+from knarr.ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import stream_pb2 as stream
 
 if TYPE_CHECKING:
-    from protos.calls_pb2 import StreamCall
+    from knarr.protos.calls_pb2 import StreamCall
 
 RUNNING_DEADLINE_S = 60.0
 STDIN, STDOUT, STDERR = 0, 1, 2

@@ -23,7 +23,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
-from ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.console.fd_output import write_all
 
 if TYPE_CHECKING:
     import asyncio

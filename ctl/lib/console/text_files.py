@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 from knarr.formats.text import decode_text
 from knarr.storage.user_files import BYTES_MAX, FileTooLarge, read_repeatably, read_stream
 

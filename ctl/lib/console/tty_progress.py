@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TextIO
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2 import Progress
+    from knarr.protos.knarr.images_pb2 import Progress
 
 TAIL_LINES = 6
 _CONTROL = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]|\x1b.|[\x00-\x08\x0b-\x1f\x7f]")
@@ -26,7 +26,7 @@ class _Step:
 
 
 class LiveSteps:
-    """Shows the messages of a build on a terminal. :class:`ctl.lib.console.progress.Steps` is for all other output."""
+    """Shows the messages of a build on a terminal. ``ctl.lib.console.progress.Steps`` is for all other output."""
 
     def __init__(self, out: TextIO, explain: bool = False) -> None:
         self._out = out

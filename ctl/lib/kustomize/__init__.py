@@ -1,5 +1,5 @@
 """Builds kustomizations: directories that describe changes to manifests.
 
 ``build`` returns what ``kubectl kustomize`` prints. The meaning of the fields and the order of the steps follow
-kustomize's documentation. :mod:`ctl.lib.kustomize.field_specs` lists where objects contain names, labels and images.
+kustomize's documentation. ``ctl.lib.kustomize.field_specs`` lists where objects contain names, labels and images.
 """

@@ -6,19 +6,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ctl.lib.kustomize import portability, schema
-from ctl.lib.kustomize.configuration import Configuration
-from ctl.lib.kustomize.files import Directory
-from ctl.lib.kustomize.generators import add_generated, add_hashes, generate
-from ctl.lib.kustomize.portability import Difference
-from ctl.lib.kustomize.references import update_references
-from ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize, Resource, Resources, as_text
-from ctl.lib.kustomize.schema import parse
-from ctl.lib.kustomize.steps import Settings, apply_builtin, apply_fields
-from ctl.lib.kustomize.variables import Variable, declare, substitute
-from ctl.lib.kustomize.yaml_loader import load
-from ctl.lib.parsing import cli
-from ctl.lib.printing import yamltext
+from knarr.ctl.lib.kustomize import portability, schema
+from knarr.ctl.lib.kustomize.configuration import Configuration
+from knarr.ctl.lib.kustomize.files import Directory
+from knarr.ctl.lib.kustomize.generators import add_generated, add_hashes, generate
+from knarr.ctl.lib.kustomize.portability import Difference
+from knarr.ctl.lib.kustomize.references import update_references
+from knarr.ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize, Resource, Resources, as_text
+from knarr.ctl.lib.kustomize.schema import parse
+from knarr.ctl.lib.kustomize.steps import Settings, apply_builtin, apply_fields
+from knarr.ctl.lib.kustomize.variables import Variable, declare, substitute
+from knarr.ctl.lib.kustomize.yaml_loader import load
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import yamltext
 
 COMPONENT = "Component"
 LOCAL = "config.kubernetes.io/local-config"
@@ -54,7 +54,7 @@ def build(path: Path, sources: set[Path] | None = None) -> str:
     try:
         return _build(directory)
     except NeedsKustomize as reason:
-        from ctl.lib.kustomize.external import build_externally
+        from knarr.ctl.lib.kustomize.external import build_externally
 
         try:
             return build_externally(directory.path, reason)

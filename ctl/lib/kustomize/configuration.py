@@ -4,9 +4,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ctl.lib.kustomize import field_specs
-from ctl.lib.kustomize.field_specs import FieldSpec
-from ctl.lib.kustomize.resource import KustomizeError, Type
+from knarr.ctl.lib.kustomize import field_specs
+from knarr.ctl.lib.kustomize.field_specs import FieldSpec
+from knarr.ctl.lib.kustomize.resource import KustomizeError, Type
 
 DEFAULTS: Mapping[str, Sequence[FieldSpec]] = {
     "namePrefix": field_specs.NAMES,

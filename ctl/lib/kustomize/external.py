@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
+from knarr.ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
 
 PROGRAMS = {"kustomize": "build", "kubectl": "kustomize"}
 """In order of preference, with the command that builds."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, NamedTuple
 
-from ctl.lib.kustomize.resource import KustomizeError, Resource, Type
+from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Type
 
 APPS, BATCH, RBAC = "apps", "batch", "rbac.authorization.k8s.io"
 ADMISSION = "admissionregistration.k8s.io"

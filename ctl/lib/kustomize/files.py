@@ -5,8 +5,8 @@ import re
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from ctl.lib.console.text_files import SUFFIXES, download, read_text, text_of
-from ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
+from knarr.ctl.lib.console.text_files import SUFFIXES, download, read_text, text_of
+from knarr.ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
 from knarr.formats.redaction import redact
 from knarr.storage.user_files import read_file
 

@@ -7,11 +7,11 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from control.commands.output import json_text
-from ctl.lib.console.envfiles import env_lines
-from ctl.lib.console.text_files import limit_total
-from ctl.lib.kustomize.portability import Difference
-from ctl.lib.kustomize.resource import KustomizeError, Resource, Resources
+from knarr.control.commands.output import json_text
+from knarr.ctl.lib.console.envfiles import env_lines
+from knarr.ctl.lib.console.text_files import limit_total
+from knarr.ctl.lib.kustomize.portability import Difference
+from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Resources
 
 LINE = 70
 """Characters per line of base64."""

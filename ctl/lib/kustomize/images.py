@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from ctl.lib.kustomize.field_specs import FieldSpec, Location, locate
-from ctl.lib.kustomize.resource import KustomizeError, Resources
 from knarr.containers.image_names import split_name
+from knarr.ctl.lib.kustomize.field_specs import FieldSpec, Location, locate
+from knarr.ctl.lib.kustomize.resource import KustomizeError, Resources
 
 _REST = r"(:[a-zA-Z0-9_.{}-]*)?(@[a-zA-Z0-9]+([.+_-][a-zA-Z0-9]+)*:[a-zA-Z0-9_.{}-]*)?"
 

@@ -6,14 +6,14 @@ from typing import Any
 
 from google.protobuf.descriptor import Descriptor
 
-from control.api.codec import class_of
-from control.api.kinds import UnknownKind, by_kind
-from control.api.patching.patch import PatchError, apply_operations
-from control.api.serialization.fields import Field, fields_of
-from ctl.lib.kustomize import portability
-from ctl.lib.kustomize.portability import Difference
-from ctl.lib.kustomize.resource import Id, KustomizeError, Resource, Resources, type_of
-from ctl.lib.kustomize.selectors import select
+from knarr.control.api.codec import class_of
+from knarr.control.api.kinds import UnknownKind, by_kind
+from knarr.control.api.patching.patch import PatchError, apply_operations
+from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.ctl.lib.kustomize import portability
+from knarr.ctl.lib.kustomize.portability import Difference
+from knarr.ctl.lib.kustomize.resource import Id, KustomizeError, Resource, Resources, type_of
+from knarr.ctl.lib.kustomize.selectors import select
 
 DIRECTIVE = "$patch"
 DEFAULTS = {"protocol": "TCP"}

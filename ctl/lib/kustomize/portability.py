@@ -8,9 +8,9 @@ from typing import Any
 
 import yaml
 
-from ctl.lib.kustomize.files import is_inline
-from ctl.lib.parsing import cli
 from knarr.containers.leniencies import WARNING
+from knarr.ctl.lib.kustomize.files import is_inline
+from knarr.ctl.lib.parsing import cli
 
 
 class Difference(Enum):

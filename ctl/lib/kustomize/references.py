@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from functools import cache, partial
 from typing import NamedTuple
 
-from ctl.lib.kustomize.field_specs import FieldSpec, change
-from ctl.lib.kustomize.resource import CLUSTER_SCOPE, KustomizeError, Resource, Resources, Type
+from knarr.ctl.lib.kustomize.field_specs import FieldSpec, change
+from knarr.ctl.lib.kustomize.resource import CLUSTER_SCOPE, KustomizeError, Resource, Resources, Type
 
 
 class _Reference(NamedTuple):

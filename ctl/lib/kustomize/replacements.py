@@ -5,9 +5,9 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from ctl.lib.kustomize.configuration import selected_type
-from ctl.lib.kustomize.resource import DEFAULT_NAMESPACE, KustomizeError, Resource, Resources, as_text
-from ctl.lib.kustomize.selectors import candidates, has_any_field, matches_metadata, selects
+from knarr.ctl.lib.kustomize.configuration import selected_type
+from knarr.ctl.lib.kustomize.resource import DEFAULT_NAMESPACE, KustomizeError, Resource, Resources, as_text
+from knarr.ctl.lib.kustomize.selectors import candidates, has_any_field, matches_metadata, selects
 
 NAME = "metadata.name"
 """The default field."""

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 
 DEFAULT_NAMESPACE = "default"
 CLUSTER_SCOPE = "(cluster)"

@@ -3,10 +3,10 @@
 import difflib
 from typing import Any
 
-from control.api.codec import typed_in, yaml_documents
-from control.api.serialization.scalars import describe
-from ctl.lib.kustomize.configuration import DEFAULTS
-from ctl.lib.kustomize.resource import KustomizeError
+from knarr.control.api.codec import typed_in, yaml_documents
+from knarr.control.api.serialization.scalars import describe
+from knarr.ctl.lib.kustomize.configuration import DEFAULTS
+from knarr.ctl.lib.kustomize.resource import KustomizeError
 
 QUOTE = "; quote it"
 UNKNOWN = "unknown field"

@@ -4,8 +4,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from control.api.formats.selectors import SelectorError, parse_labels
-from ctl.lib.kustomize.resource import KustomizeError, Resource, Resources, Type
+from knarr.control.api.formats.selectors import SelectorError, parse_labels
+from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Resources, Type
 
 
 def candidates(resources: Resources, target: Mapping[str, Any]) -> list[Resource]:

@@ -3,20 +3,20 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from control.api.codec import DecodeError, yaml_documents
-from ctl.lib.kustomize import field_specs, portability
-from ctl.lib.kustomize.configuration import Configuration, merge, parse_specs
-from ctl.lib.kustomize.field_specs import FieldSpec
-from ctl.lib.kustomize.files import Directory
-from ctl.lib.kustomize.generators import add_hashes
-from ctl.lib.kustomize.images import set_images
-from ctl.lib.kustomize.patches import apply_patch
-from ctl.lib.kustomize.portability import Difference
-from ctl.lib.kustomize.replacements import replace
-from ctl.lib.kustomize.resource import KustomizeError, Resources
-from ctl.lib.kustomize.schema import REPLACEMENT, parse
-from ctl.lib.kustomize.transformers import add_pairs, add_to_names, scale, set_namespace
-from ctl.lib.kustomize.yaml_loader import load
+from knarr.control.api.codec import DecodeError, yaml_documents
+from knarr.ctl.lib.kustomize import field_specs, portability
+from knarr.ctl.lib.kustomize.configuration import Configuration, merge, parse_specs
+from knarr.ctl.lib.kustomize.field_specs import FieldSpec
+from knarr.ctl.lib.kustomize.files import Directory
+from knarr.ctl.lib.kustomize.generators import add_hashes
+from knarr.ctl.lib.kustomize.images import set_images
+from knarr.ctl.lib.kustomize.patches import apply_patch
+from knarr.ctl.lib.kustomize.portability import Difference
+from knarr.ctl.lib.kustomize.replacements import replace
+from knarr.ctl.lib.kustomize.resource import KustomizeError, Resources
+from knarr.ctl.lib.kustomize.schema import REPLACEMENT, parse
+from knarr.ctl.lib.kustomize.transformers import add_pairs, add_to_names, scale, set_namespace
+from knarr.ctl.lib.kustomize.yaml_loader import load
 
 Settings = Mapping[str, Any]
 
@@ -41,7 +41,7 @@ def apply_fields(resources: Resources, settings: Settings, configuration: Config
 
 
 def apply_builtin(resources: Resources, settings: Settings, directory: Directory) -> None:
-    """Apply one of :data:`ctl.lib.kustomize.schema.TRANSFORMERS`. It changes only the fields that it lists."""
+    """Apply one of :data:`knarr.ctl.lib.kustomize.schema.TRANSFORMERS`. It changes only the fields that it lists."""
     specs = parse_specs(settings.get("fieldSpecs"))
     match settings["kind"]:
         case "AnnotationsTransformer":

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ctl.lib.kustomize.field_specs import NAME, FieldSpec, change
-from ctl.lib.kustomize.resource import KustomizeError, Resource, Resources, Type
+from knarr.ctl.lib.kustomize.field_specs import NAME, FieldSpec, change
+from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Resources, Type
 
 UNPREFIXED_KINDS = (
     Type(kind="CustomResourceDefinition"),

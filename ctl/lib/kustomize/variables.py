@@ -4,10 +4,10 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from ctl.lib.kustomize.configuration import selected_type
-from ctl.lib.kustomize.field_specs import FieldSpec, change
-from ctl.lib.kustomize.replacements import NAME, value_at
-from ctl.lib.kustomize.resource import CLUSTER_SCOPE, KustomizeError, Resource, Resources, as_text, type_of
+from knarr.ctl.lib.kustomize.configuration import selected_type
+from knarr.ctl.lib.kustomize.field_specs import FieldSpec, change
+from knarr.ctl.lib.kustomize.replacements import NAME, value_at
+from knarr.ctl.lib.kustomize.resource import CLUSTER_SCOPE, KustomizeError, Resource, Resources, as_text, type_of
 
 _REFERENCE = re.compile(r"\$\$|\$\(([^)]*)\)")
 Scalar = str | int | float | bool

@@ -6,11 +6,11 @@ from typing import Any
 
 import yaml
 
-from control.api.codec import DecodeError
-from control.api.serialization import yaml_io
-from ctl.lib.kustomize import portability
-from ctl.lib.kustomize.portability import Difference
-from ctl.lib.kustomize.resource import KustomizeError
+from knarr.control.api.codec import DecodeError
+from knarr.control.api.serialization import yaml_io
+from knarr.ctl.lib.kustomize import portability
+from knarr.ctl.lib.kustomize.portability import Difference
+from knarr.ctl.lib.kustomize.resource import KustomizeError
 
 BOOLEAN, FLOAT = "tag:yaml.org,2002:bool", "tag:yaml.org,2002:float"
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import sys
 
-from ctl.lib.sanitize import printable
+from knarr.ctl.lib.sanitize import printable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -182,7 +182,7 @@ def parameters_of(function: Function) -> list[Parameter]:
 
 
 class Command:
-    """A command: its function takes the :class:`ctl.client.context.Context`, then its parameters by name."""
+    """A command: its function takes the :class:`knarr.ctl.client.context.Context`, then its parameters by name."""
 
     def __init__(
         self,

@@ -4,7 +4,7 @@ import re
 import time
 from contextlib import suppress
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 from knarr.formats import units
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def selectors(function: Function) -> Function:
 
 def filenames(function: Function) -> Function:
     """Add ``-f`` (repeatable), ``-R`` and ``-k``. The value of ``-k`` becomes one of ``files``, see
-    :func:`ctl.client.command.resolve_files`."""
+    :func:`knarr.ctl.client.command.resolve_files`."""
     files = cli.option(
         "-f",
         "--filename",

@@ -7,8 +7,8 @@ from typing import Any
 
 import click
 
-from ctl.lib.parsing.cli import PATH, Choice, Command, Group, Parameter
-from ctl.lib.parsing.helpexamples import examples_of
+from knarr.ctl.lib.parsing.cli import PATH, Choice, Command, Group, Parameter
+from knarr.ctl.lib.parsing.helpexamples import examples_of
 
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 """The headings of the main help page, and below each the commands, with their location and a one-line description."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.cli import Choice, Command, Group, Ignored, Parameter, echo
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.cli import Choice, Command, Group, Ignored, Parameter, echo
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -117,13 +117,13 @@ def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str]) -
 
 def _replacement_hint(path: Sequence[str], name: str) -> str:
     """A hint for another tool's command or option, or for a kind or file name that was used as a command."""
-    from ctl.lib.parsing import cluster_hints, docker_hints
+    from knarr.ctl.lib.parsing import cluster_hints, docker_hints
 
     hint = cluster_hints.advice(path, name) or docker_hints.advice(path, name)
     if name.endswith(FILES):
         hint = f"specify files with -f, as in -f {name}"
     if not hint and not path and not name.startswith("-"):
-        from control.api.kinds import UnknownKind, by_name
+        from knarr.control.api.kinds import UnknownKind, by_name
 
         try:
             by_name(name)

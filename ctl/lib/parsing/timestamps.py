@@ -3,9 +3,9 @@
 import re
 from datetime import datetime, timedelta
 
-from control.api.formats import times
-from ctl.lib.errors import CtlError
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.formats import times
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.knarr import insight_pb2 as pb
 
 UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 AGO = re.compile(r"(?:(\d+(?:\.\d+)?)\s*|an?\s+)(s|m|h|d|w)[a-z]*\s*", re.IGNORECASE)

@@ -5,9 +5,9 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ctl.lib.printing.go_template import render
-from ctl.lib.printing.table import DOCKER
-from ctl.lib.printing.table import render as render_table
+from knarr.ctl.lib.printing.go_template import render
+from knarr.ctl.lib.printing.table import DOCKER
+from knarr.ctl.lib.printing.table import render as render_table
 
 HEADINGS: Mapping[str, str] = {
     "CreatedAt": "CREATED AT",

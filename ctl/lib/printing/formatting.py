@@ -8,10 +8,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.printing.table import CRICTL
-from ctl.lib.printing.table import render as render_table
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.table import CRICTL
+from knarr.ctl.lib.printing.table import render as render_table
 from knarr.formats.units import human_duration
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ def print_data(data: object, form: str, sort: bool = False) -> None:
 
         cli.echo(yaml.safe_dump(data, sort_keys=True, allow_unicode=True), nl=False)
     elif form.startswith("go-template="):
-        from ctl.lib.printing.go_template import render
+        from knarr.ctl.lib.printing.go_template import render
 
         cli.echo(render(form.removeprefix("go-template="), data), raw=True)
     else:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from decimal import Decimal
 
-from ctl.lib.printing.zero_values import Unset
+from knarr.ctl.lib.printing.zero_values import Unset
 
 VERB = re.compile(r"%([-+# 0]*)(?:\[(\d+)\])?(\*|\d*)(?:\.(\*|\d*))?(?:\[(\d+)\])?(.?)", re.DOTALL)
 """Flags, the index of an argument, width, precision, again an index, and the verb."""

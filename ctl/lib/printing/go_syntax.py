@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from ctl.lib.errors import fail
+from knarr.ctl.lib.errors import fail
 
 LITERAL = r""""(?:[^"\\]|\\.)*"|`[^`]*`|'(?:[^'\\]|\\.)+'"""
 ACTION = re.compile(rf"\{{\{{(-\s)?(?:/\*.*?\*/|((?:{LITERAL}|[^\"`'])*?))(\s-)?\}}\}}", re.DOTALL)

@@ -13,10 +13,10 @@ from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import quote_plus
 
-from ctl.lib.errors import fail
-from ctl.lib.printing.go_format import escape_html, escape_js, sprint, sprintf, unquote
-from ctl.lib.printing.go_syntax import Action, Nodes, parse
-from ctl.lib.printing.zero_values import MAPS, Unset, unset
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.printing.go_format import escape_html, escape_js, sprint, sprintf, unquote
+from knarr.ctl.lib.printing.go_syntax import Action, Nodes, parse
+from knarr.ctl.lib.printing.zero_values import MAPS, Unset, unset
 
 Scope = ChainMap[str, Any]
 """``.`` is the current value; ``$`` the root; ``$name`` variables, those of the innermost block first."""

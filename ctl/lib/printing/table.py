@@ -6,7 +6,7 @@ each block of lines has its own columns.
 
 from __future__ import annotations
 
-from ctl.lib.sanitize import cell as one_line
+from knarr.ctl.lib.sanitize import cell as one_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

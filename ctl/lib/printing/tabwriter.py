@@ -6,7 +6,7 @@ widest cell plus a gap; so blocks of lines align among themselves and not with t
 
 from __future__ import annotations
 
-from ctl.lib.sanitize import printable
+from knarr.ctl.lib.sanitize import printable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

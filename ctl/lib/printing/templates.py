@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,24 +14,24 @@ def fill(form: str, template: str, document: dict[str, Any], headers: bool) -> s
     if form == "custom-columns":
         return _columns(template, document["items"] if document["kind"] == "List" else [document], headers)
     if form == "jsonpath":
-        from control.api.formats import jsonpath
+        from knarr.control.api.formats import jsonpath
 
         return jsonpath.render(template, document)
     if form == "jsonpath-as-json":
-        from control.api.formats import jsonpath
-        from control.commands.output import json_text
+        from knarr.control.api.formats import jsonpath
+        from knarr.control.commands.output import json_text
 
         paths = [node for node in jsonpath.parse(template) if isinstance(node, jsonpath.Path)]
         return "".join(f"{json_text(path.find(document, document), indent=4)}\n" for path in paths)
     import json
 
-    from ctl.lib.printing.go_template import Fields, render
+    from knarr.ctl.lib.printing.go_template import Fields, render
 
     return render(template, json.loads(json.dumps(document), object_hook=Fields))
 
 
 def _columns(specification: str, items: list[dict[str, Any]], headers: bool) -> str:
-    from ctl.lib.printing.table import render
+    from knarr.ctl.lib.printing.table import render
 
     columns = [_column(part) for part in specification.split(",")]
     rows = [[_cell(path, item) for _, path in columns] for item in items]
@@ -46,8 +46,8 @@ def _column(part: str) -> tuple[str, str]:
 
 
 def _cell(path: str, item: dict[str, Any]) -> str:
-    from control.api.formats import jsonpath
-    from ctl.lib.printing.go_format import sprint
+    from knarr.control.api.formats import jsonpath
+    from knarr.ctl.lib.printing.go_format import sprint
 
     try:
         values = jsonpath.find(path, item)

@@ -1,5 +1,5 @@
-"""Prints YAML like kubectl, see ``control.commands.yaml_output``."""
+"""Prints YAML like kubectl, see ``knarr.control.commands.yaml_output``."""
 
-from control.commands.yaml_output import dump, sort_keys
+from knarr.control.commands.yaml_output import dump, sort_keys
 
 __all__ = ["dump", "sort_keys"]

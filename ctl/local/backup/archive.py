@@ -18,14 +18,14 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any, get_type_hints
 
-from control.api.formats.times import format_seconds
-from ctl.local.membership.join_bundle import CA_FILES, read_files
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.errors import LocalClusterError, NotWritable
-from ctl.local.state.options import BACKUPS
-from ctl.local.state.resolution import check
-from ctl.local.state.settings import Settings, settings_for
+from knarr.control.api.formats.times import format_seconds
+from knarr.ctl.local.membership.join_bundle import CA_FILES, read_files
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
+from knarr.ctl.local.state.options import BACKUPS
+from knarr.ctl.local.state.resolution import check
+from knarr.ctl.local.state.settings import Settings, settings_for
 
 FORMAT = 2
 """Format 2 has the objects of Kubernetes' API server. Other backups keep format 1, which earlier releases restore."""

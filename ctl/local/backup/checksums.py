@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypedDict, TypeGuard
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 
 ALGORITHMS = ("sha256", "sha512")
 

@@ -13,11 +13,11 @@ import re
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from ctl.local.backup import volume_archives
-from ctl.local.backup.checksums import Checksum, Damaged, is_checksums, record_files, verify_files
-from ctl.local.backup.images import check_images, share_images
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.backup import volume_archives
+from knarr.ctl.local.backup.checksums import Checksum, Damaged, is_checksums, record_files, verify_files
+from knarr.ctl.local.backup.images import check_images, share_images
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
 from knarr.linux.bulk_sync import sync_tree
 from knarr.storage.files import make_directory
 

@@ -10,13 +10,13 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from cri_runtime.images.errors import ImageError
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import Descriptor, Manifest, parse_document
-from cri_runtime.images.storage import catalog
-from ctl.lib.errors import CtlError
-from ctl.local.backup.checksums import Checksum, Damaged, verify_files
 from knarr.containers.image_names import familiar
+from knarr.cri_runtime.images.errors import ImageError
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import Descriptor, Manifest, parse_document
+from knarr.cri_runtime.images.storage import catalog
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup.checksums import Checksum, Damaged, verify_files
 
 STORE = Path("cri", "images")
 CATALOG, BLOBS, BUILD_CACHE = "catalog.json", "blobs", "build-cache"

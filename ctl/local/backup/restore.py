@@ -4,17 +4,17 @@ import asyncio
 import os
 from pathlib import Path
 
-from control.api.codec import DecodeError
-from ctl.local.backup.archive import KEYS, STORE
-from ctl.local.external_etcd import flags as etcd
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.losses import check_backup_keys
-from ctl.local.state.pki import ensure_pki, write_private
-from ctl.local.state.settings import Settings
-from raftstore import snapshot
-from raftstore.config import Config
-from raftstore.errors import StorageError
+from knarr.control.api.codec import DecodeError
+from knarr.ctl.local.backup.archive import KEYS, STORE
+from knarr.ctl.local.external_etcd import flags as etcd
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.losses import check_backup_keys
+from knarr.ctl.local.state.pki import ensure_pki, write_private
+from knarr.ctl.local.state.settings import Settings
+from knarr.raftstore import snapshot
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import StorageError
 
 
 def populate(
@@ -54,8 +54,8 @@ def initialize_store(file: Path, data_dir: Path, settings: Settings, edit: snaps
 
 def _fill_etcd(cluster: LocalCluster, unpacked: Path, edit: snapshot.Edit, files: etcd.Files, restorer: str) -> None:
     """Write the backup's objects to an etcd that has none. Raises LocalClusterError, StorageError."""
-    from ctl.local.external_etcd import ownership
-    from ctl.local.external_etcd.transfer import is_copied, write_objects
+    from knarr.ctl.local.external_etcd import ownership
+    from knarr.ctl.local.external_etcd.transfer import is_copied, write_objects
 
     (unpacked / "database").mkdir()
     pairs = filter(is_copied, snapshot.pairs(unpacked / STORE, unpacked / "database"))

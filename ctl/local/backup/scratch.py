@@ -5,7 +5,7 @@ The result is prepared in a private scratch directory beside its destination, wh
 | the writer | the scratch directory is removed by |
 | --- | --- |
 | returns or raises | the writer |
-| is killed | a watchdog in a session of its own: ``python -m ctl.local.backup.scratch SCRATCH DESTINATION`` |
+| is killed | a watchdog in a session of its own: ``python -m knarr.ctl.local.backup.scratch SCRATCH DESTINATION`` |
 | is killed with its watchdog, as by a power failure | the next writer of that destination, which finds it unlocked |
 """
 

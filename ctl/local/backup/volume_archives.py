@@ -1,4 +1,4 @@
-"""Packs and unpacks volumes: ``python -m ctl.local.backup.volume_archives pack|unpack STATE_DIR``.
+"""Packs and unpacks volumes: ``python -m knarr.ctl.local.backup.volume_archives pack|unpack STATE_DIR``.
 
 Its input is JSON, with the archive of each directory. It is a program because, without root, only a process in the
 cluster's user namespace can read and create the files of a container's users, and it cannot leave that again.
@@ -13,9 +13,9 @@ import tarfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
-from ctl.local.backup.checksums import Damaged
-from ctl.local.state.layout import Layout
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup.checksums import Damaged
+from knarr.ctl.local.state.layout import Layout
 from knarr.linux import archives
 from knarr.linux.paths import Held
 from knarr.storage.files import make_directory
@@ -96,7 +96,7 @@ def _try_chown(path: Path, owner: archives.Owner) -> bool:
 
 
 if __name__ == "__main__":
-    from ctl.local.host.rootless.namespaces import inside
+    from knarr.ctl.local.host.rootless.namespaces import inside
 
     try:
         requested = {Path(directory): Path(file) for directory, file in json.load(sys.stdin).items()}

@@ -7,12 +7,12 @@ data of the original one.
 from dataclasses import replace
 from pathlib import Path, PurePath
 
-from control.api.codec import from_envelope, to_envelope
-from control.api.storage.claims import node_of
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import NODES_MAX, Settings
-from protos.k8s.core_v1_pb2 import PersistentVolume
+from knarr.control.api.codec import from_envelope, to_envelope
+from knarr.control.api.storage.claims import node_of
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.settings import NODES_MAX, Settings
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolume
 
 PREFIX = b"/registry/persistentvolumes/"
 CLAIMS = "claims"
@@ -34,7 +34,7 @@ class VolumeRelocation:
         """The new directory of each of those volumes, and the one in the backup."""
 
     def __call__(self, key: bytes, value: bytes) -> tuple[bytes, bytes]:
-        """See ``raftstore.snapshot.Edit``. Raises DecodeError."""
+        """See ``knarr.raftstore.snapshot.Edit``. Raises DecodeError."""
         if not key.startswith(PREFIX):
             return key, value
         volume: PersistentVolume = from_envelope(value, PersistentVolume)

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.facts.host_platform import CONTAINER, PI, USER_NAMESPACE, WSL
-from ctl.local.doctor.finding import Finding, error, note, ok, warning
-from ctl.local.host.rootless.cgroup import REMEDY
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, PI, USER_NAMESPACE, WSL
+from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.host.rootless.cgroup import REMEDY
 
 NEEDED = {"memory": "memory limits", "cpu": "CPU limits", "pids": "PID limits"}
 USER_REMEDY = (

@@ -1,6 +1,6 @@
 """The table of all checks. ``docs/reference/doctor.md`` explains each by its name."""
 
-from ctl.local.doctor import (
+from knarr.ctl.local.doctor import (
     cgroups,
     clock,
     cluster,
@@ -12,7 +12,7 @@ from ctl.local.doctor import (
     network,
     other_tools,
 )
-from ctl.local.doctor.finding import Check
+from knarr.ctl.local.doctor.finding import Check
 
 CHECKS = (
     Check("place-kind", host_platform.kind, is_quick=True),
@@ -51,7 +51,6 @@ CHECKS = (
     Check("python-version", environment.python),
     Check("python-syscalls", environment.system_calls),
     Check("python-dependencies", environment.dependencies),
-    Check("python-names", environment.names),
     Check("cluster-components", cluster.components),
     Check("cluster-kubernetes", cluster.kubernetes),
     Check("cluster-store", cluster.store),

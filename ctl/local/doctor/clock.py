@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
 
 TOLERANCE_S = 300
 ENABLE_NTP = "timedatectl set-ntp true"

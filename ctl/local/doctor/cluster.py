@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.finding import Finding, error, ok, warning
-from ctl.local.state.layout import ETCD, ETCD_CA
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.finding import Finding, error, ok, warning
+from knarr.ctl.local.state.layout import ETCD, ETCD_CA
 
 DAY_S = 86400
 RUNTIME = "cri_runtime"

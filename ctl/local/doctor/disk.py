@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.facts.host_platform import CONTAINER
-from ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.facts.host_platform import CONTAINER
+from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
 
 NO_UPPER = {
     *("overlay", "aufs", "squashfs", "iso9660", "ecryptfs"),

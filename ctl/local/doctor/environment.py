@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.finding import Finding, error, note, ok
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.finding import Finding, error, note, ok
 
 TESTED = ((3, 11), (3, 14))
 """The oldest and the newest Python that knarr is tested with."""
@@ -42,18 +42,6 @@ def dependencies(facts: Facts) -> Iterator[Finding]:
             yield error(message, f"{facts.interpreter} -m pip install '{requirement}'")
     if not bad:
         yield ok(f"all {len(facts.requirements)} required packages are installed")
-
-
-def names(facts: Facts) -> Iterator[Finding]:
-    """Whether other packages conflict with knarr's, whose names are common words."""
-    for name, path in facts.foreign_packages.items():
-        message = f"knarr's package '{name}' is shadowed by another package of the same name, {path}"
-        yield error(message, OWN_ENVIRONMENT)
-    for name, distribution in facts.shared_packages.items():
-        message = f"the package {distribution} is installed in the same directory '{name}' as knarr"
-        yield error(message, f"{facts.interpreter} -m pip uninstall {distribution}, then reinstall knarr")
-    if not facts.foreign_packages and not facts.shared_packages:
-        yield ok("no other package conflicts with knarr's packages")
 
 
 def satisfies(version: str, requirement: str) -> bool:

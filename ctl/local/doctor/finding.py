@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
-from ctl.local.doctor.facts import Facts, FactUnavailable
-from ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.doctor.facts import Facts, FactUnavailable
+from knarr.ctl.local.state.errors import LocalClusterError
 
 
 class Level(IntEnum):

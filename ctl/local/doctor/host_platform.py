@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts, container_check
-from ctl.local.doctor.facts.host_platform import CHROOT, CONTAINER, USER_NAMESPACE
-from ctl.local.doctor.finding import Finding, error, note, ok, warning
-from ctl.local.host.rootless import id_mapping
-from ctl.local.host.rootless.apparmor import profile_name
+from knarr.ctl.local.doctor.facts import Facts, container_check
+from knarr.ctl.local.doctor.facts.host_platform import CHROOT, CONTAINER, USER_NAMESPACE
+from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.host.rootless import id_mapping
+from knarr.ctl.local.host.rootless.apparmor import profile_name
 
 CONTAINER_REMEDY = (
     "start the container with --privileged, or as a user other than root with --security-opt seccomp=unconfined "

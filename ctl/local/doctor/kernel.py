@@ -3,9 +3,9 @@
 import re
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.facts.host_platform import CONTAINER, WSL
-from ctl.local.doctor.finding import Finding, error, ok, warning
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, WSL
+from knarr.ctl.local.doctor.finding import Finding, error, ok, warning
 
 OLDEST = (5, 10)
 ARCHITECTURES = ("x86_64", "aarch64")

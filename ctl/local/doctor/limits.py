@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
 
 WARNING_RATIO = 0.8
 INOTIFY_INSTANCES_LOW, INOTIFY_WATCHES_LOW = 256, 16_384

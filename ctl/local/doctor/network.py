@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.finding import Finding, error, note, ok, warning
-from ctl.local.state.settings import NETWORKS, Settings
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.state.settings import NETWORKS, Settings
 from knarr.linux import resolver
 from knarr.network.http_proxy import is_exempt
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from ctl.local.doctor.facts import Facts
-from ctl.local.doctor.finding import Finding, note, ok, warning
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.doctor.finding import Finding, note, ok, warning
 
 ENGINES = {
     "dockerd": ("Docker", "docker save IMAGE | ctl image load"),
@@ -53,6 +53,8 @@ def cni(facts: Facts) -> Iterator[Finding]:
         yield ok("a rootless cluster has its own network")
     elif facts.cni_files:
         message = f"/etc/cni/net.d has {', '.join(facts.cni_files)}: 'ctl up' creates its own network instead"
-        yield note(message, "to use it, start the runtime alone: python -m cri_runtime --cni-conf-dir /etc/cni/net.d")
+        yield note(
+            message, "to use it, start the runtime alone: python -m knarr.cri_runtime --cni-conf-dir /etc/cni/net.d"
+        )
     else:
         yield ok("no CNI configuration found in /etc/cni/net.d")

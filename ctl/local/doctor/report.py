@@ -3,8 +3,8 @@
 import json
 from collections.abc import Sequence
 
-from ctl.lib.printing.table import render
-from ctl.local.doctor.finding import Level, Result
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.local.doctor.finding import Level, Result
 
 
 def as_json(results: Sequence[Result]) -> str:

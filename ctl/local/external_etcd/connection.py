@@ -6,13 +6,13 @@ import re
 import ssl
 from urllib.parse import urlsplit
 
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.settings import Settings, store_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.settings import Settings, store_of
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore import errors
+from knarr.raftstore.client import Client
 from knarr.rpc.tls import TLS
-from protos.etcd import rpc_pb2 as pb
-from raftstore import errors
-from raftstore.client import Client
 
 OLDEST = (3, 4)
 """The first version with progress notifications for watches, which the API server needs."""

@@ -8,14 +8,14 @@ import hashlib
 from collections.abc import Sequence
 from typing import Self
 
-from ctl.local.external_etcd.connection import client, to_user_error
-from ctl.local.external_etcd.ownership import INTERNAL_PREFIX, claim
-from ctl.local.host.clients import api_server_of
-from ctl.local.state.cluster import LocalCluster
-from protos.etcd.rpc_pb2 import Member
-from raftstore import errors
-from raftstore.client import Client, prefix_end
-from raftstore.peerclient import Report
+from knarr.ctl.local.external_etcd.connection import client, to_user_error
+from knarr.ctl.local.external_etcd.ownership import INTERNAL_PREFIX, claim
+from knarr.ctl.local.host.clients import api_server_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.protos.etcd.rpc_pb2 import Member
+from knarr.raftstore import errors
+from knarr.raftstore.client import Client, prefix_end
+from knarr.raftstore.peerclient import Report
 
 MEMBERS_PREFIX = INTERNAL_PREFIX + b"control-planes/"
 """One key per control plane, by name; the value is its URL in ``Settings.members``."""

@@ -5,11 +5,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from ctl.lib.parsing import cli
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import ETCD, ETCD_CA, Layout
-from ctl.local.state.pki import create_self_signed, write_private
-from ctl.local.state.settings import Settings, flag, read_settings
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import ETCD, ETCD_CA, Layout
+from knarr.ctl.local.state.pki import create_self_signed, write_private
+from knarr.ctl.local.state.settings import Settings, flag, read_settings
 from knarr.storage.user_files import read_file
 
 

@@ -11,16 +11,16 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from control.api.security.jointokens import hash_of_ca
-from ctl.local.external_etcd.connection import client, member_statuses, to_user_error
-from ctl.local.external_etcd.flags import NO_FILES, Files, install_tls_files
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import ETCD, ETCD_CA, Layout
-from ctl.local.state.settings import Settings
-from protos.etcd import rpc_pb2 as pb
-from raftstore import errors
-from raftstore.client import Client, op_delete, op_put, op_range, prefix_end
+from knarr.control.api.security.jointokens import hash_of_ca
+from knarr.ctl.local.external_etcd.connection import client, member_statuses, to_user_error
+from knarr.ctl.local.external_etcd.flags import NO_FILES, Files, install_tls_files
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import ETCD, ETCD_CA, Layout
+from knarr.ctl.local.state.settings import Settings
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore import errors
+from knarr.raftstore.client import Client, op_delete, op_put, op_range, prefix_end
 
 ROOT = b"/registry/"
 """The prefix of all objects, as in Kubernetes. It follows the prefix that the user chose."""

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ctl.local.external_etcd.connection import client, to_user_error
-from ctl.local.external_etcd.ownership import INTERNAL_PREFIX, ROOT, claim
-from ctl.local.state.cluster import LocalCluster
-from raftstore import errors
-from raftstore.client import op_put, prefix_end
+from knarr.ctl.local.external_etcd.connection import client, to_user_error
+from knarr.ctl.local.external_etcd.ownership import INTERNAL_PREFIX, ROOT, claim
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.raftstore import errors
+from knarr.raftstore.client import op_put, prefix_end
 
 if TYPE_CHECKING:
-    from protos.etcd.kv_pb2 import KeyValue
+    from knarr.protos.etcd.kv_pb2 import KeyValue
 
 PAGE = 500
 OPS_MAX, BYTES_MAX = 100, 1 << 20

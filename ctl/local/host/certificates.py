@@ -9,13 +9,13 @@ from pathlib import Path
 
 from cryptography import x509
 
-from ctl.local.host import supervisor_client
-from ctl.local.host.health import CHECK_TIMEOUT_S
-from ctl.local.state import pki
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import SERVING, Component
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
+from knarr.ctl.local.host import supervisor_client
+from knarr.ctl.local.host.health import CHECK_TIMEOUT_S
+from knarr.ctl.local.state import pki
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import SERVING, Component
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
 
 OVERDUE_S = pki.RENEW_BEFORE.total_seconds() - 86400
 """A certificate that expires within this time has missed a day of renewals."""

@@ -1,6 +1,6 @@
 """Finds what a cluster leaves in the kernel, and removes what no running process would remove.
 
-The runtime removes its own resources (``python -m cri_runtime --teardown``). The proxy leaves the routes to other
+The runtime removes its own resources (``python -m knarr.cri_runtime --teardown``). The proxy leaves the routes to other
 hosts, and if it was killed also those of services. The kubelet's cgroups and the mounts for sub-paths of volumes stay,
 because the kubelet stops before the pods do. This module removes all of these.
 """
@@ -13,13 +13,13 @@ from ipaddress import ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from cri_runtime.cgroups.detect import NO_CGROUPS
-from ctl.local.host.ports import network_owner
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import POD_LOGS, runtime
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings
+from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
+from knarr.ctl.local.host.ports import network_owner
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import POD_LOGS, runtime
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.settings import Settings
 from knarr.linux import procfs
 from knarr.linux.constants import MNT_DETACH, RTPROT_PODS, UMOUNT_NOFOLLOW
 from knarr.linux.mount import umount2
@@ -94,7 +94,7 @@ def unmount_volumes(layout: Layout) -> None:
 
 def remove_pod_logs(layout: Layout) -> None:
     """Remove pod logs that are outside the node's own directories. They are found by the pods' uids."""
-    from control.kubelet.logs.paths import remove_logs  # imported late: it is large and rarely needed
+    from knarr.control.kubelet.logs.paths import remove_logs  # imported late: it is large and rarely needed
 
     pods = layout.kubelet / "pods"
     if pods.is_dir():

@@ -4,24 +4,24 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.layout import STORE_CLIENT, Layout
-from ctl.local.state.settings import PORTS, store_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.layout import STORE_CLIENT, Layout
+from knarr.ctl.local.state.settings import PORTS, store_of
 
 if TYPE_CHECKING:
-    from control.client import Client
+    from knarr.control.client import Client
+    from knarr.protos.k8s.core_v1_pb2 import Node
     from knarr.rpc.tls import TLS
-    from protos.k8s.core_v1_pb2 import Node
 
 
 def client_of(cluster: LocalCluster, **options: Any) -> "Client":
     """A client of the cluster's API with the permissions of this host's administrator."""
-    from control.client import Client
+    from knarr.control.client import Client
 
     settings = cluster.settings
     if not settings.control_plane.offers(Feature.GRPC):
-        from control.client.http.login import Login
+        from knarr.control.client.http.login import Login
 
         tls = cluster.layout.admin_tls()
         return Client("", login=Login(settings.api_server, ca=tls.ca, cert=tls.cert, key=tls.key), **options)
@@ -40,7 +40,7 @@ def store_access(cluster: LocalCluster) -> "tuple[list[str], TLS | None]":
 
 def store_tls(layout: Layout) -> "TLS":
     """The credentials for this host's store. Until ``ctl upgrade``, a store of an older version expects the admin's."""
-    from ctl.local.host import processes  # imported late, because it loads asyncio
+    from knarr.ctl.local.host import processes  # imported late, because it loads asyncio
 
     admin, process = layout.admin_tls(), processes.read_pid_file(layout.pid_file("store"))
     is_older = process is not None and f"--trusted-ca-file={admin.ca}" in processes.command_line(process.pid)
@@ -60,8 +60,8 @@ def api_servers(cluster: LocalCluster) -> list[str]:
 
 async def other_nodes(cluster: LocalCluster, **options: Any) -> list[Any]:
     """The nodes with knarr's kubelet on other hosts. Raises ApiError."""
-    from control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
-    from protos.k8s.core_v1_pb2 import Node
+    from knarr.control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
+    from knarr.protos.k8s.core_v1_pb2 import Node
 
     async with client_of(cluster, **options) as client:
         nodes = (await client.list(Node, label_selector=f"!{HOLLOW}")).items

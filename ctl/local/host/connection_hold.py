@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from ipaddress import IPv4Address, IPv4Network
 
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings import Settings
 from knarr.linux import conntrack, nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
 

@@ -5,19 +5,20 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
-from ctl.local.host import docker_socket, health, processes, supervisor_client
-from ctl.local.host.ports import check_available
-from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, audit_policy_file, components
-from ctl.local.state.errors import ComponentFailed, LocalClusterError, NotWritable
-from ctl.local.state.kubeconfigs import write_kubeconfigs
-from ctl.local.state.layout import Layout
-from ctl.local.state.mirror import write_registries
-from ctl.local.state.nodes import nodes
-from ctl.local.state.reservations import reserve
-from ctl.local.state.settings import write_settings
 from knarr.concurrency.tasks import shielded
+from knarr.ctl.local.host import docker_socket, health, processes, supervisor_client
+from knarr.ctl.local.host.ports import check_available
+from knarr.ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, audit_policy_file, components
+from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError, NotWritable
+from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.mirror import write_registries
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.reservations import reserve
+from knarr.ctl.local.state.settings import write_settings
+from knarr.installation.aliases import full_name
 from knarr.storage.files import replace_file
 
 HEALTH_DEADLINE_S = 360.0
@@ -50,7 +51,7 @@ def prepare(cluster: LocalCluster) -> None:
         if settings.kubernetes_version:
             write_kubeconfigs(cluster)
         if settings.audit:
-            from control.api.security import (
+            from knarr.control.api.security import (
                 auditpolicy,  # imported late: commands that only start the runtime load no API types
             )
 
@@ -97,10 +98,12 @@ def stored_command_lines(layout: Layout) -> dict[str, Sequence[str]]:
 
 
 def changed_flags(component: Component, process: processes.Process) -> list[str]:
-    """The flags in which a running component differs from the desired one. The interpreter, and the flag ``-P`` for its
-    import path, may differ."""
-    running = processes.command_line(process.pid)
-    return [flag for flag in component.argv[1:] if flag not in (*running, "-P")] if running else []
+    """The flags in which a running component differs from the desired one. The interpreter, the flag ``-P`` for its
+    import path, and the name by which it finds the module may differ."""
+    if not (running := processes.command_line(process.pid)):
+        return []
+    present = {*running, *map(full_name, running), "-P"}
+    return [flag for flag in component.argv[1:] if flag not in present]
 
 
 async def converge(

@@ -9,12 +9,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from ctl.lib.defaults import rootless_user
-from ctl.lib.parsing import cli
-from ctl.local.host import systemd
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host import systemd
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
 from knarr.processes import subprocesses
 from knarr.storage.files import replace_file
 
@@ -53,7 +53,7 @@ def prepare(cluster: LocalCluster) -> None:
         with suppress(FileExistsError):
             DEFAULT_SOCKET.symlink_to(cluster.layout.engine_socket)
     if cluster.settings.docker_tcp:
-        from ctl.local.state.pki import ensure_docker_pki
+        from knarr.ctl.local.state.pki import ensure_docker_pki
 
         ensure_docker_pki(cluster.layout.docker_pki, cluster.settings)
 

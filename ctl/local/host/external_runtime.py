@@ -5,20 +5,20 @@ from pathlib import Path
 
 import grpc
 
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
 from knarr.concurrency.tasks import gather
 from knarr.containers import containerd
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import read_settings
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 from knarr.rpc.serving import open_channel
-from protos.cri import runtime_pb2 as cri
-from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 
 TIMEOUT_S = 5.0
 REMOVAL_S = 60.0
 OWNER = "knarr.dev/kubelet"
-"""The annotation that marks this cluster's pods, see ``control.kubelet.decisions.state``."""
+"""The annotation that marks this cluster's pods, see ``knarr.control.kubelet.decisions.state``."""
 PLUGINS = ("ptp", "host-local", "loopback")
 """The CNI plugins with which the kubelet gives pods a network."""
 

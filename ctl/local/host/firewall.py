@@ -8,11 +8,11 @@ import errno
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
-from ctl.lib.parsing import cli
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import Node, nodes
-from ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import Node, nodes
+from knarr.ctl.local.state.settings import Settings, read_settings
 from knarr.linux import forwarding, nft
 from knarr.linux.firewall import kernel, ruleset
 from knarr.linux.firewall.packets import Packet, pod_packets, service_packets

@@ -6,9 +6,9 @@ from contextlib import suppress
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from ctl.local.host.clients import store_tls
-from ctl.local.state.components import Component, Probe
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.host.clients import store_tls
+from knarr.ctl.local.state.components import Component, Probe
+from knarr.ctl.local.state.layout import Layout
 from knarr.rpc.serving import TLS, open_channel
 
 RETRY_S = 0.05
@@ -78,7 +78,7 @@ async def is_healthy(component: Component, layout: Layout, timeout_s: float = CH
 
 async def disk_trouble(store: Component, layout: Layout) -> str:
     """The message of this host's store while it waits for disk space; otherwise empty."""
-    from raftstore.client import Client
+    from knarr.raftstore.client import Client
 
     async with Client([f"https://{store.address}"], store_tls(layout)) as client:
         return await client.disk_trouble(CHECK_TIMEOUT_S)

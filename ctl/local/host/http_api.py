@@ -2,12 +2,12 @@
 
 from dataclasses import replace
 
-from ctl.local.host.ports import check_ports
-from ctl.local.host.processes import find
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import apiserver
-from ctl.local.state.errors import AddressTaken
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.host.ports import check_ports
+from knarr.ctl.local.host.processes import find
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import apiserver
+from knarr.ctl.local.state.errors import AddressTaken
+from knarr.ctl.local.state.settings import Settings
 
 
 def decide(cluster: LocalCluster, requested: bool | None) -> tuple[Settings, str]:

@@ -6,11 +6,11 @@ records what was applied. So a later value replaces the earlier one, and what us
 
 from collections.abc import Sequence
 
-from control.api import errors
-from control.client import Client
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.node_specs import NodeSpec, spec_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import errors
+from knarr.control.client import Client
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.node_specs import NodeSpec, spec_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 APPLIED = "knarr.io/node-spec"
 

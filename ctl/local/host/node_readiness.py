@@ -4,17 +4,17 @@ from contextlib import aclosing
 from ipaddress import IPv4Network
 from typing import TYPE_CHECKING
 
-from ctl.local.host.converge import HEALTH_DEADLINE_S
-from ctl.local.host.processes import find, log_tail
-from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import kubelet
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.nodes import Node
+from knarr.ctl.local.host.converge import HEALTH_DEADLINE_S
+from knarr.ctl.local.host.processes import find, log_tail
+from knarr.ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import kubelet
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.nodes import Node
 
 if TYPE_CHECKING:
-    from control.client import Client
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.client import Client
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, since_s: int) -> None:
@@ -22,7 +22,7 @@ async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, sin
 
     Raises LocalClusterError after the deadline, or at once for a route conflict, which waiting does not resolve.
     """
-    from control.client import errors
+    from knarr.control.client import errors
 
     try:
         agent = kubelet(cluster, node)
@@ -43,7 +43,7 @@ async def _until_ready(client: "Client", node: Node, since_s: int) -> None:
 
 async def _watch_until_ready(client: "Client", node: Node, since_s: int) -> bool:
     """Watch the node until it is Ready. Returns False if the server closes the watch first."""
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
     async with aclosing(client.watch(core.Node, field_selector=f"metadata.name={node.name}")) as events:
         async for event in events:
@@ -65,7 +65,7 @@ def _check_route(node: "core.Node", bridge: str) -> None:
     """Raise LocalClusterError if the node reports a route conflict that still exists. Its status may be outdated."""
     for condition in node.status.conditions:
         if node.spec.podCIDR and node.spec.podCIDR in condition.message:
-            from cri_runtime.network.node import route_conflict
+            from knarr.cri_runtime.network.node import route_conflict
 
             conflict = route_conflict(bridge, IPv4Network(node.spec.podCIDR))
             if conflict and conflict in condition.message:

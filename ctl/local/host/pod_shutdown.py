@@ -19,12 +19,12 @@ from urllib.parse import urlsplit
 
 import grpc
 
-from ctl.local.host.converge import Reporter
 from knarr.containers import stop_plan
+from knarr.ctl.local.host.converge import Reporter
 from knarr.linux import netns, resolver
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 from knarr.rpc.serving import open_channel
-from protos.cri import runtime_pb2 as cri
-from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 
 CALL_TIMEOUT_S = 30.0
 """The timeout of a CRI call, besides any grace period."""

@@ -6,11 +6,11 @@ from typing import NamedTuple
 
 import grpc
 
-from ctl.local.host.health import CHECK_TIMEOUT_S
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.host.health import CHECK_TIMEOUT_S
+from knarr.ctl.local.state.settings import Settings
 from knarr.linux.port_holder import find_holder
+from knarr.protos.knarr import proxy_pb2, proxy_pb2_grpc
 from knarr.rpc.serving import open_channel
-from protos.knarr import proxy_pb2, proxy_pb2_grpc
 
 CANNOT_LISTEN = "cannot listen"
 """How the error of a listener begins if its port is the problem, and not its backends."""

@@ -3,14 +3,14 @@
 import socket
 from collections.abc import Iterable
 
-from ctl.local.host.ports import check_ports
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.local.state.errors import AddressTaken, LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import claim
-from ctl.local.state.resolution import node_address
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.host.ports import check_ports
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.local.state.errors import AddressTaken, LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import claim
+from knarr.ctl.local.state.resolution import node_address
+from knarr.ctl.local.state.settings import Settings
 
 _claimed: dict[int, socket.socket] = {}
 

@@ -9,12 +9,13 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.lib.sudo import as_typed
-from ctl.local.host.processes import command_line, parent_of
-from ctl.local.state.components import Component
-from ctl.local.state.errors import AddressTaken, NetworkTaken
-from ctl.local.state.reservations import offsets
-from ctl.local.state.settings import PORTS
+from knarr.ctl.lib.sudo import as_typed
+from knarr.ctl.local.host.processes import command_line, parent_of
+from knarr.ctl.local.state.components import Component
+from knarr.ctl.local.state.errors import AddressTaken, NetworkTaken
+from knarr.ctl.local.state.reservations import offsets
+from knarr.ctl.local.state.settings import PORTS
+from knarr.installation.aliases import full_name
 from knarr.linux import compat, procfs
 from knarr.linux.port_holder import WILDCARDS, find_holder, process_of, servers
 
@@ -169,7 +170,7 @@ def find_node_port_conflict(port: int) -> str:
     """The process that listens on a TCP node port in place of a proxy; empty if there is none, or it is not visible."""
     inodes = {server.inode for server in servers(TCP) if server.port == port and server.address in WILDCARDS}
     holder = find_holder(TCP, ANY, port) if process_of(inodes) else None
-    return holder.name if holder and not holder.module.startswith("proxy.") else ""
+    return holder.name if holder and not holder.module.startswith("knarr.proxy.") else ""
 
 
 def find_other_cluster(address: str, port: int, state_dir: Path) -> str:
@@ -180,7 +181,7 @@ def find_other_cluster(address: str, port: int, state_dir: Path) -> str:
         server.inode for server in servers(TCP) if server.port == port and server.address in (address, *WILDCARDS)
     }
     worker = process_of(inodes)
-    if not any(word.startswith("proxy.") for word in command_line(worker)):
+    if not any(full_name(word).startswith("knarr.proxy.") for word in command_line(worker)):
         return ""
     owner = _state_dir(_flags(command_line(parent_of(worker))))
     return owner if owner and Path(owner).resolve() != state_dir.resolve() else ""
@@ -197,7 +198,7 @@ def have_same_listener(*sockets: tuple[str, int]) -> bool:
 
 def _redirected_ports() -> dict[tuple[str, int], int] | None:
     """The port on which a proxy listens for each TCP address and port; None without the permission to read them."""
-    from cri_runtime.network.hostports import list_host_ports
+    from knarr.cri_runtime.network.hostports import list_host_ports
     from knarr.linux import redirects
     from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 

@@ -14,8 +14,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Protocol
 
-from ctl.local.state.components import Component
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.state.components import Component
+from knarr.ctl.local.state.layout import Layout
 from knarr.linux import compat, procfs
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored

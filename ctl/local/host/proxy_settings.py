@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping
 
-from ctl.local.host import processes
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import runtime
-from ctl.local.state.nodes import nodes
+from knarr.ctl.local.host import processes
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import runtime
+from knarr.ctl.local.state.nodes import nodes
 
 VARIABLES = ("HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY")
 

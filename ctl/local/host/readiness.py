@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ctl.lib.parsing.cli import echo
-from ctl.local.host.processes import Process, log_size, log_tail
-from ctl.local.state.lock import REMINDER_S
-from ctl.supervisor import children, policy
+from knarr.ctl.lib.parsing.cli import echo
+from knarr.ctl.local.host.processes import Process, log_size, log_tail
+from knarr.ctl.local.state.lock import REMINDER_S
+from knarr.ctl.supervisor import children, policy
 
 T = TypeVar("T")
 

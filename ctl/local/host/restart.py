@@ -10,16 +10,16 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from ctl.local.host import processes, supervisor_client
-from ctl.local.host.clients import api_servers, store_tls
-from ctl.local.host.connection_hold import hold_connections
-from ctl.local.host.converge import STOP_GRACE_S, Reporter, changed_flags, converge, stored_command_lines
-from ctl.local.host.port_forwarder.start import REPORT, accepts_requests
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, components
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from knarr.installation.shadowing import HOME, NAMES
+from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.host.clients import api_servers, store_tls
+from knarr.ctl.local.host.connection_hold import hold_connections
+from knarr.ctl.local.host.converge import STOP_GRACE_S, Reporter, changed_flags, converge, stored_command_lines
+from knarr.ctl.local.host.port_forwarder.start import REPORT, accepts_requests
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, components
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.installation import aliases
 from knarr.linux import procfs
 
 FORWARDER_TIMEOUT_S = 30.0
@@ -60,7 +60,8 @@ def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Compon
 
 def _changed_at() -> float:
     """When the installed code last changed. Unlike mtime, ctime also covers files that were moved here."""
-    files = (path for name in NAMES for path in Path(HOME, name).rglob("*.py"))
+    walk = os.walk(aliases.DIRECTORY, followlinks=True)  # in a checkout, the packages are links
+    files = (Path(directory, name) for directory, _, names in walk for name in names if name.endswith(".py"))
     return max(path.stat().st_ctime for path in files)
 
 

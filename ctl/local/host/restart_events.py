@@ -9,13 +9,13 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from control.client import errors
-from ctl.local.host.clients import client_of
-from ctl.local.host.health import wait_until_healthy
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import apiserver
-from ctl.local.state.layout import Layout
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import errors
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.host.health import wait_until_healthy
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import apiserver
+from knarr.ctl.local.state.layout import Layout
+from knarr.protos.k8s import core_v1_pb2 as core
 
 DEADLINE_S = 60.0
 REASON = "ComponentRestarted"

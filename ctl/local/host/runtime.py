@@ -5,21 +5,21 @@ import os
 import subprocess
 import sys
 
-from ctl.lib.errors import Failure
-from ctl.local.host import processes, supervisor_client
-from ctl.local.host.converge import converge, prepare
-from ctl.local.host.health import is_healthy
-from ctl.local.host.ports import check_network
-from ctl.local.host.rootless.namespaces import inside
-from ctl.local.state import components
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.nodes import nodes
-from ctl.local.state.resolution import resolve_settings
 from knarr.concurrency.tasks import expected_errors
+from knarr.ctl.lib.errors import Failure
+from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.host.converge import converge, prepare
+from knarr.ctl.local.host.health import is_healthy
+from knarr.ctl.local.host.ports import check_network
+from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.state import components
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.resolution import resolve_settings
 
 ACTION = "using the node runtime"
 
@@ -53,7 +53,7 @@ def ensure_runtime(layout: Layout) -> str:
 
 def _start_in_namespaces(layout: Layout) -> str:
     """Let a child enter the cluster's namespaces and start the runtime. This command keeps the user's network."""
-    if code := subprocess.call([sys.executable, "-P", "-m", "ctl.local.service", "runtime", layout.state_dir]):
+    if code := subprocess.call([sys.executable, "-P", "-m", "knarr.ctl.local.service", "runtime", layout.state_dir]):
         raise Failure(code)
     return layout.runtime_endpoint
 

@@ -13,9 +13,9 @@ import shlex
 import subprocess
 from pathlib import Path
 
-from ctl.lib.defaults import rootless_user
-from ctl.local.host import systemd
-from ctl.local.state.layout import Layout
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.local.host import systemd
+from knarr.ctl.local.state.layout import Layout
 from knarr.linux import procfs
 
 MANAGER = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager")

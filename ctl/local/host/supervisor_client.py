@@ -1,4 +1,4 @@
-"""Starts, stops and queries the cluster's supervisor (``ctl.supervisor``) for ``ctl up``, ``status`` and ``down``."""
+"""Starts, stops and queries the cluster's supervisor (``ctl/supervisor``) for ``ctl up``, ``status`` and ``down``."""
 
 import asyncio
 import json
@@ -15,14 +15,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ctl.local.host import processes, stop_unit, systemd
-from ctl.local.host.readiness import waiting_for
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, Probe
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.supervisor.children import writable_log
-from ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
+from knarr.ctl.local.host import processes, stop_unit, systemd
+from knarr.ctl.local.host.readiness import waiting_for
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, Probe
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.supervisor.children import writable_log
+from knarr.ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
 from knarr.linux import compat, procfs
 
 NAME = "supervisor"
@@ -33,16 +33,16 @@ WARM_S = 600.0
 FORKED_MIN = 3
 """The minimum number of missing components for which a fork server is worth starting."""
 MODULES = {
-    "apiserver": ("control.apiserver.main", "control.apiserver.rest.gateway"),
-    "scheduler": ("control.scheduler.main",),
-    "controllers": ("control.controllers.main",),
-    "addons": ("control.addons.main",),
-    "kubelet": ("control.kubelet.main",),
-    "hollow": ("control.hollow.main",),
-    "raftstore": ("raftstore.server.serve",),
-    "cri_runtime": ("cri_runtime.daemon",),
-    "cri_runtime.registry": ("cri_runtime.registry.serve",),
-    "proxy": ("proxy.serve",),
+    "apiserver": ("knarr.control.apiserver.main", "knarr.control.apiserver.rest.gateway"),
+    "scheduler": ("knarr.control.scheduler.main",),
+    "controllers": ("knarr.control.controllers.main",),
+    "addons": ("knarr.control.addons.main",),
+    "kubelet": ("knarr.control.kubelet.main",),
+    "hollow": ("knarr.control.hollow.main",),
+    "knarr.raftstore": ("knarr.raftstore.server.serve",),
+    "knarr.cri_runtime": ("knarr.cri_runtime.daemon",),
+    "knarr.cri_runtime.registry": ("knarr.cri_runtime.registry.serve",),
+    "knarr.proxy": ("knarr.proxy.serve",),
 }
 """The module that each component imports, by a word of its command line."""
 COMMON_MODULES = ("uvloop", "knarr.rpc.http2", "knarr.rpc.serving", "grpc_health.v1.health", "aiohttp.web")
@@ -74,9 +74,9 @@ def running(layout: Layout) -> processes.Process | None:
 
 
 def part_of(component: Component, layout: Layout, environment: Mapping[str, str]) -> dict[str, Any]:
-    """A component's description for the supervisor: the fields of ``ctl.supervisor.spec.ComponentSpec``. Pure."""
+    """A component's description for the supervisor: the fields of ``knarr.ctl.supervisor.spec.ComponentSpec``. Pure."""
     tls = layout.admin_tls()
-    is_urgent = not {"proxy", "cri_runtime"}.isdisjoint(component.argv)
+    is_urgent = not {"knarr.proxy", "knarr.cri_runtime"}.isdisjoint(component.argv)
     return {
         "name": component.name,
         "argv": list(component.argv),
@@ -254,14 +254,14 @@ def supervise(cluster: LocalCluster, desired: Sequence[Component]) -> None:
         process = processes.find(component, layout) or processes.Process(0, 0)
         running = {"pid": process.pid, "started_ticks": process.started_ticks}
         parts.append({**part_of(component, layout, environment), "process": running})
-    backup = [sys.executable, "-P", "-m", "ctl", f"--state-dir={layout.state_dir}", "backup", "create"]
+    backup = [sys.executable, "-P", "-m", "knarr.ctl", f"--state-dir={layout.state_dir}", "backup", "create"]
     request = {
         "do": "keep",
         "parts": parts,
         "restart": settings.restart,
         "log_bytes_max": settings.log_bytes_max,
         "log_files": settings.log_files,
-        "news": [sys.executable, "-P", "-m", "ctl.local.host.restart_events", str(layout.state_dir)],
+        "news": [sys.executable, "-P", "-m", "knarr.ctl.local.host.restart_events", str(layout.state_dir)],
         "backups": [str(layout.backups), [] if settings.joined else backup, environment],
         "renewal": [systemd.action("renew", layout), environment],
     }

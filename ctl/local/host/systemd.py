@@ -14,9 +14,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.lib.defaults import rootless_user
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
 from knarr.linux import procfs
 from knarr.storage.files import replace_file
 
@@ -108,8 +108,8 @@ def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") 
 
 
 def action(name: str, layout: Layout) -> list[str]:
-    """The command line of an action of ``ctl.admin.service``. Pure."""
-    return [sys.executable, "-P", "-m", "ctl.local.service", name, str(layout.state_dir.absolute())]
+    """The command line of an action of ``knarr.ctl.admin.service``. Pure."""
+    return [sys.executable, "-P", "-m", "knarr.ctl.local.service", name, str(layout.state_dir.absolute())]
 
 
 def command(words: Sequence[str]) -> str:

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from dataclasses import asdict, replace
 from typing import Any
 
-from control.api.cluster.apiservers import KEY, NAME, NAMESPACE
-from control.api.security.jointokens import GROUP, INFO, INFO_NAMESPACE, KUBECONFIG
-from ctl.local.state.options import NODES
-from ctl.local.state.settings import Settings, settings_for
-from protos.k8s import rbac_v1_pb2 as rbac
-from protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.control.api.cluster.apiservers import KEY, NAME, NAMESPACE
+from knarr.control.api.security.jointokens import GROUP, INFO, INFO_NAMESPACE, KUBECONFIG
+from knarr.ctl.local.state.options import NODES
+from knarr.ctl.local.state.settings import Settings, settings_for
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 SETTINGS, SETTINGS_NAMESPACE = NAME, NAMESPACE
 """The ConfigMap with the settings that all hosts of a cluster share."""

@@ -6,18 +6,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from control.api.security import jointokens
-from ctl.local.membership import join_bundle, members
-from ctl.local.membership.discovery import DiscoveredCluster, Refused
-from ctl.local.membership.join_bundle import JoinBundle
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError, NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.pki import ensure_pki, write_private
-from ctl.local.state.resolution import check
-from ctl.local.state.settings import Settings, read_settings
-from raftstore import errors
-from raftstore.peerclient import Report, leader_of
+from knarr.control.api.security import jointokens
+from knarr.ctl.local.membership import join_bundle, members
+from knarr.ctl.local.membership.discovery import DiscoveredCluster, Refused
+from knarr.ctl.local.membership.join_bundle import JoinBundle
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.pki import ensure_pki, write_private
+from knarr.ctl.local.state.resolution import check
+from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.raftstore import errors
+from knarr.raftstore.peerclient import Report, leader_of
 
 PEER_CONNECT_S = 25.0
 """How long the store's members may take to connect to a new one."""
@@ -57,7 +57,7 @@ def add_member(cluster: LocalCluster, received: JoinBundle) -> None:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     if cluster.settings.store:
-        from ctl.local.external_etcd.ownership import check as check_etcd
+        from knarr.ctl.local.external_etcd.ownership import check as check_etcd
 
         check_etcd(cluster)
     else:

@@ -16,10 +16,10 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from control.api.codec import from_json, to_json, yaml_documents
-from control.api.security import jointokens, nodecertificates
-from ctl.local.host.readiness import waiting_for
-from ctl.local.state.errors import LocalClusterError
+from knarr.control.api.codec import from_json, to_json, yaml_documents
+from knarr.control.api.security import jointokens, nodecertificates
+from knarr.ctl.local.host.readiness import waiting_for
+from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.rpc.tls import default_context
 
 REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"

@@ -14,12 +14,12 @@ from typing import Any
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from control.api.security import jointokens
-from ctl.local.state.layout import ETCD, ETCD_CA, FRONT_PROXY_CA, STORE_CA, Layout
-from ctl.local.state.options import PLANES
-from ctl.local.state.settings import Settings, settings_for
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import rbac_v1_pb2 as rbac
+from knarr.control.api.security import jointokens
+from knarr.ctl.local.state.layout import ETCD, ETCD_CA, FRONT_PROXY_CA, STORE_CA, Layout
+from knarr.ctl.local.state.options import PLANES
+from knarr.ctl.local.state.settings import Settings, settings_for
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 CA_FILES = tuple(f"{name}.{suffix}" for name in ("ca", STORE_CA, FRONT_PROXY_CA) for suffix in ("crt", "key"))
 ETCD_FILES = (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key")

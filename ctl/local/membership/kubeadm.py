@@ -10,15 +10,15 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any
 
-from control.api.codec import yaml_documents
-from control.api.security import nodecertificates
-from ctl.local.membership.discovery import ClusterApi, Refused
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import SERVING
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.pki import write_private
-from ctl.local.state.resolution import free_network
-from ctl.local.state.settings import Settings
+from knarr.control.api.codec import yaml_documents
+from knarr.control.api.security import nodecertificates
+from knarr.ctl.local.membership.discovery import ClusterApi, Refused
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import SERVING
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.pki import write_private
+from knarr.ctl.local.state.resolution import free_network
+from knarr.ctl.local.state.settings import Settings
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric import ec

@@ -5,30 +5,30 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from control.api.cluster.nodes import CONTROL_PLANE
-from control.api.errors import NotFound
-from control.client import Client
-from ctl.local.host import clients, supervisor_client
-from ctl.local.host.clients import api_server_of, client_of, peer_of
-from ctl.local.host.ports import check_ports
-from ctl.local.host.readiness import waiting_for
-from ctl.local.host.restart import restart_components
-from ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, write_shared
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components, store
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import PEER
-from ctl.local.state.lock import exclusive
-from ctl.local.state.pki import ensure_pki
-from ctl.local.state.settings import Settings, write_settings
-from protos.k8s import core_v1_pb2 as core
-from raftstore import errors
-from raftstore.peerclient import Members, Report, leader_of
+from knarr.control.api.cluster.nodes import CONTROL_PLANE
+from knarr.control.api.errors import NotFound
+from knarr.control.client import Client
+from knarr.ctl.local.host import clients, supervisor_client
+from knarr.ctl.local.host.clients import api_server_of, client_of, peer_of
+from knarr.ctl.local.host.ports import check_ports
+from knarr.ctl.local.host.readiness import waiting_for
+from knarr.ctl.local.host.restart import restart_components
+from knarr.ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, write_shared
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components, store
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import PEER
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.pki import ensure_pki
+from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.raftstore import errors
+from knarr.raftstore.peerclient import Members, Report, leader_of
 
 if TYPE_CHECKING:
-    from ctl.local.external_etcd.control_planes import ControlPlanes
-    from protos.etcd.rpc_pb2 import Member
+    from knarr.ctl.local.external_etcd.control_planes import ControlPlanes
+    from knarr.protos.etcd.rpc_pb2 import Member
 
 LEADER_S = 300.0
 """How long ``ctl up`` waits for the hosts with the store's other members."""
@@ -47,7 +47,7 @@ IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-
 def connect(cluster: LocalCluster) -> "Members | ControlPlanes":
     """The store's members, as this host knows them; with an external etcd, the control planes."""
     if cluster.settings.store:
-        from ctl.local.external_etcd.control_planes import ControlPlanes
+        from knarr.ctl.local.external_etcd.control_planes import ControlPlanes
 
         return ControlPlanes(cluster)
     return own_members(cluster)
@@ -116,8 +116,8 @@ def enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settin
 
 def _enable_peers_on_etcd(cluster: LocalCluster) -> Settings:
     """Let others join a control plane whose store is an etcd cluster. Raises LocalClusterError."""
-    from ctl.local.external_etcd.control_planes import register
-    from ctl.local.external_etcd.flags import check_reachable
+    from knarr.ctl.local.external_etcd.control_planes import register
+    from knarr.ctl.local.external_etcd.flags import check_reachable
 
     check_reachable(cluster.settings.store)
     with exclusive(cluster.layout):

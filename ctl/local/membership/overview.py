@@ -4,11 +4,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from control.api import meta
-from control.api.cluster.nodes import CONTROL_PLANE, host_address, release_of, runs_knarr_kubelet
-from control.api.formats.times import human_duration
-from control.api.security.revocations import RETURNED
-from raftstore.errors import DISK_FULL
+from knarr.control.api import meta
+from knarr.control.api.cluster.nodes import CONTROL_PLANE, host_address, release_of, runs_knarr_kubelet
+from knarr.control.api.formats.times import human_duration
+from knarr.control.api.security.revocations import RETURNED
+from knarr.raftstore.errors import DISK_FULL
 
 HEADER = ("MACHINE", "NODE", "STATUS", "SINCE", "PODS", "VERSION", "ROLE", "STORE", "LAG", "REASON")
 LAG_MAX = 5000

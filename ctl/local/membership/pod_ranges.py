@@ -5,11 +5,11 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any
 
-from ctl.local.host.clients import client_of
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.nodes import Node, nodes
-from ctl.local.state.settings import read_settings
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.nodes import Node, nodes
+from knarr.ctl.local.state.settings import read_settings
 
 TIMEOUT_S = 3.0
 
@@ -32,8 +32,8 @@ def check_ranges(cluster: LocalCluster) -> None:
 
 
 async def _list_nodes(cluster: LocalCluster) -> Sequence[Any]:
-    from control.client import errors
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.client import errors
+    from knarr.protos.k8s import core_v1_pb2 as core
 
     with suppress(errors.ApiError):
         async with client_of(cluster, timeout_s=TIMEOUT_S) as client:

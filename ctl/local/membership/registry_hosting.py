@@ -5,12 +5,12 @@ Source: KEP-1755, "Standard for communicating a local registry".
 
 from typing import TYPE_CHECKING
 
-from control.api.errors import NotFound
-from ctl.local.state.settings import Settings
-from protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.control.api.errors import NotFound
+from knarr.ctl.local.state.settings import Settings
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 if TYPE_CHECKING:
-    from control.client import Client
+    from knarr.control.client import Client
 
 NAME, NAMESPACE, KEY = "local-registry-hosting", "kube-public", "localRegistryHosting.v1"
 MANAGED_BY, MANAGER = "app.kubernetes.io/managed-by", "knarr"

@@ -9,15 +9,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from control.api.cluster.nodes import UPGRADE_LEASE
-from control.api.formats import times
-from ctl.local.host.clients import api_servers
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.errors import LocalClusterError
+from knarr.control.api.cluster.nodes import UPGRADE_LEASE
+from knarr.control.api.formats import times
+from knarr.ctl.local.host.clients import api_servers
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.errors import LocalClusterError
 
 if TYPE_CHECKING:
-    from protos.k8s.coordination_v1_pb2 import Lease
+    from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
 NAMESPACE, NAME = UPGRADE_LEASE
 LEASE_S, RENEW_S = 180, 20.0
@@ -59,14 +59,14 @@ def holder(lease: "Lease", now: float) -> str:
 
 class _Lock:
     def __init__(self, cluster: LocalCluster) -> None:
-        from control.client import Client
+        from knarr.control.client import Client
 
         self._node = cluster.settings.node_name
         self._client = Client(api_servers(cluster), cluster.layout.admin_tls(), TIMEOUT_S, blocking=True)
 
     def take(self, force: bool) -> None:
         """Acquire the Lease. Raises LocalClusterError if another host holds it."""
-        from control.client import errors
+        from knarr.control.client import errors
 
         failures = 0
         while failures < TRIES:
@@ -80,7 +80,7 @@ class _Lock:
 
     def keep(self, stopped: threading.Event) -> None:
         """Renew the Lease until ``stopped`` is set, or until another host has taken it."""
-        from control.client import errors
+        from knarr.control.client import errors
 
         with suppress(LocalClusterError):
             while not stopped.wait(RENEW_S):
@@ -89,9 +89,9 @@ class _Lock:
 
     def release(self) -> None:
         """Remove the Lease if this host still holds it."""
-        from control.client import errors
+        from knarr.control.client import errors
+        from knarr.protos.k8s.coordination_v1_pb2 import Lease
         from knarr.rpc.blocking_client import run_blocking
-        from protos.k8s.coordination_v1_pb2 import Lease
 
         with suppress(errors.ApiError):
             lease = run_blocking(self._client.get(Lease, NAME, NAMESPACE))
@@ -100,9 +100,9 @@ class _Lock:
         run_blocking(self._client.aclose())
 
     def _write(self, force: bool) -> None:
-        from control.client import errors
+        from knarr.control.client import errors
+        from knarr.protos.k8s.coordination_v1_pb2 import Lease
         from knarr.rpc.blocking_client import run_blocking
-        from protos.k8s.coordination_v1_pb2 import Lease
 
         try:
             lease = run_blocking(self._client.get(Lease, NAME, NAMESPACE))

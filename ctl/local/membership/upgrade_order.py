@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterator, Sequence
 
-from control.api.cluster.nodes import release_of, runs_knarr_kubelet
-from ctl.local.membership.overview import Machine
+from knarr.control.api.cluster.nodes import release_of, runs_knarr_kubelet
+from knarr.ctl.local.membership.overview import Machine
 
 MAX_MINOR_SKEW = 1
 """The maximum version skew between the hosts of a cluster, in minor versions."""

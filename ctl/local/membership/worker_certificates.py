@@ -14,21 +14,21 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from control.api.security import nodecertificates, renewaltokens
-from control.api.security.ca_certificates import covers
-from ctl.lib.parsing import cli
-from ctl.local.host import processes
-from ctl.local.host.clients import api_servers
-from ctl.local.host.readiness import waiting_for
-from ctl.local.membership import discovery
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import SERVING, kubelet
-from ctl.local.state.control_plane import Feature
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import Node, nodes
-from ctl.local.state.pki import LEAF_LIFETIME, write_private
-from ctl.local.state.settings import PORTS
+from knarr.control.api.security import nodecertificates, renewaltokens
+from knarr.control.api.security.ca_certificates import covers
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host import processes
+from knarr.ctl.local.host.clients import api_servers
+from knarr.ctl.local.host.readiness import waiting_for
+from knarr.ctl.local.membership import discovery
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import SERVING, kubelet
+from knarr.ctl.local.state.control_plane import Feature
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import Node, nodes
+from knarr.ctl.local.state.pki import LEAF_LIFETIME, write_private
+from knarr.ctl.local.state.settings import PORTS
 from knarr.rpc.tls import TLS, default_context
 
 KUBELET_S = 8.0

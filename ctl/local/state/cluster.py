@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings, read_settings
 
 
 @dataclass(frozen=True)

@@ -8,13 +8,13 @@ from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.lib.defaults import rootless_user
-from ctl.local.state import mirror, upstream_flags
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER
-from ctl.local.state.node_specs import spec_of
-from ctl.local.state.nodes import Node, nodes
-from ctl.local.state.settings import Settings, store_of
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.local.state import mirror, upstream_flags
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER
+from knarr.ctl.local.state.node_specs import spec_of
+from knarr.ctl.local.state.nodes import Node, nodes
+from knarr.ctl.local.state.settings import Settings, store_of
 from knarr.linux.host_access import is_localhost_exported
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ def _upstream_control_plane(cluster: LocalCluster) -> list[Component]:
         no_proxy=[".svc", settings.node_ip, *settings.ranges],
     )
     addons = [
-        *_module("control", "addons"),
+        *_module("knarr.control", "addons"),
         *_client_flags(cluster, "addons"),
         f"--listen={settings.address('addons')}",
         f"--tls-cert-file={tls.cert}",
@@ -137,7 +137,7 @@ def store(cluster: LocalCluster) -> Component:
     client, tls = f"https://{address}", cluster.layout.tls(PEER)
     name = settings.node_name if settings.members else "default"
     argv = [
-        *_module("raftstore"),
+        *_module("knarr.raftstore"),
         f"--name={name}",
         f"--data-dir={cluster.layout.state_dir / 'store'}",
         f"--listen-client-urls={client}",
@@ -166,7 +166,7 @@ def _own_apiserver(cluster: LocalCluster) -> Component:
     address = settings.address("apiserver")
     listens = list(dict.fromkeys([address, settings.at(settings.node_ip, "apiserver")]))  # others use the second
     argv = [
-        *_module("control", "apiserver"),
+        *_module("knarr.control", "apiserver"),
         f"--store-endpoints={','.join(urls)}",
         *(_store_access(access) if access else []),
         f"--listen={','.join(listens)}",
@@ -220,7 +220,7 @@ def _store_access(tls: "TLS") -> list[str]:
 def scheduler(cluster: LocalCluster) -> Component:
     """Assigns pods to nodes."""
     address = cluster.settings.address("scheduler")
-    argv = _module("control", "scheduler") + _client_flags(cluster, "scheduler") + [f"--listen={address}"]
+    argv = _module("knarr.control", "scheduler") + _client_flags(cluster, "scheduler") + [f"--listen={address}"]
     return Component("scheduler", argv, address, Probe.GRPC, [address], needs=["apiserver"])
 
 
@@ -228,7 +228,7 @@ def controllers(cluster: LocalCluster) -> Component:
     """The controller manager."""
     settings = cluster.settings
     address = settings.address("controllers")
-    argv = _module("control", "controllers") + _client_flags(cluster, "controllers")
+    argv = _module("knarr.control", "controllers") + _client_flags(cluster, "controllers")
     argv += [
         f"--listen={address}",
         f"--load-balancer-cidr={settings.lan or settings.load_balancer_cidr}",
@@ -246,7 +246,7 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
     settings = cluster.settings
     tls = cluster.layout.tls(SERVING if settings.joined else node.kubelet)
     files, address = node.files(cluster.layout), settings.at(node.listen_ip, "kubelet")
-    argv = _module("control", "kubelet") + _client_flags(cluster, node.kubelet)
+    argv = _module("knarr.control", "kubelet") + _client_flags(cluster, node.kubelet)
     argv += [
         f"--node-name={node.name}",
         f"--node-ip={node.ip}",
@@ -286,7 +286,7 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
 def hollow(cluster: LocalCluster) -> Component:
     """Nodes without containers. They renew their leases twice per node monitor grace period."""
     address = cluster.settings.address("hollow")
-    argv = _module("control", "hollow") + _client_flags(cluster, "hollow")
+    argv = _module("knarr.control", "hollow") + _client_flags(cluster, "hollow")
     argv += [
         f"--nodes={cluster.settings.hollow}",
         f"--lease-seconds={cluster.settings.node_grace_s / 2:g}",
@@ -302,7 +302,7 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
     if settings.runtime:
         pod_cidr = settings.pod_cidr if settings.is_founding_host else settings.pod_cidr.replace(".0.0/24", ".254.0/24")
     argv = [
-        *_module("cri_runtime"),
+        *_module("knarr.cri_runtime"),
         f"--root={files.runtime_root}",
         f"--state={files.run / 'cri'}",
         f"--listen={files.runtime_endpoint}",
@@ -337,7 +337,7 @@ def proxy(cluster: LocalCluster) -> Component:
     settings = cluster.settings
     address = settings.address("proxy")
     identity = nodes(settings)[0].kubelet if settings.joined else "proxy"
-    argv = _module("proxy") + _client_flags(cluster, identity)
+    argv = _module("knarr.proxy") + _client_flags(cluster, identity)
     argv += [
         f"--node-name={settings.node_name}",
         f"--listen={address}",
@@ -364,7 +364,11 @@ def proxy(cluster: LocalCluster) -> Component:
 def registry(cluster: LocalCluster) -> Component:
     """The local image registry."""
     address = cluster.settings.address("registry")
-    argv = [*_module("cri_runtime.registry"), f"--root={cluster.layout.state_dir / 'registry'}", f"--listen={address}"]
+    argv = [
+        *_module("knarr.cri_runtime.registry"),
+        f"--root={cluster.layout.state_dir / 'registry'}",
+        f"--listen={address}",
+    ]
     argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
     return Component("registry", argv, address, Probe.HTTP, [address])
 

@@ -7,7 +7,7 @@
 from dataclasses import dataclass
 from enum import Enum
 
-from ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.errors import LocalClusterError
 
 
 class Feature(Enum):

@@ -14,8 +14,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
-from ctl.lib.sudo import with_sudo
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.sudo import with_sudo
 
 
 class LocalClusterError(CtlError):

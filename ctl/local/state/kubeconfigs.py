@@ -2,8 +2,8 @@
 
 import json
 
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.nodes import nodes
 from knarr.storage.files import replace_file
 
 

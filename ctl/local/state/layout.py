@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.lib import defaults
+from knarr.ctl.lib import defaults
 
 if TYPE_CHECKING:
     from knarr.rpc.serving import TLS

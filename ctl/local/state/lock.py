@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import BinaryIO
 
-from ctl.local.state.errors import NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.owned_files import check_unused
-from ctl.local.state.staging import STAGE, roll_back
+from knarr.ctl.local.state.errors import NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.owned_files import check_unused
+from knarr.ctl.local.state.staging import STAGE, roll_back
 from knarr.linux import locks
 from knarr.storage.disk_reserve import make_room
 from knarr.storage.files import make_directory

@@ -1,10 +1,10 @@
 """Detects the files whose loss makes a start create another identity or an empty store, so that it can warn."""
 
-from ctl.lib.parsing import cli
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import STORE_CA, Layout
-from ctl.local.state.pki import has_authority, has_key
-from ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import STORE_CA, Layout
+from knarr.ctl.local.state.pki import has_authority, has_key
+from knarr.ctl.local.state.settings import Settings, read_settings
 
 
 def _lost_keys(layout: Layout, settings: Settings) -> dict[str, str]:

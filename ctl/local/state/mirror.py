@@ -8,9 +8,9 @@ import tomllib
 from functools import reduce
 from urllib.parse import urlsplit
 
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
 from knarr.storage.files import replace_file
 from knarr.storage.user_files import read_file
 

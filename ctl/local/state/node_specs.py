@@ -87,7 +87,7 @@ def _add(spec: NodeSpec, pairs: str) -> None:
 
 
 def _quantity(resource: str, text: str) -> str:
-    from control.api.formats import quantity
+    from knarr.control.api.formats import quantity
 
     try:
         amount = quantity.parse(text)
@@ -101,7 +101,7 @@ def _quantity(resource: str, text: str) -> str:
 
 
 def _label(text: str) -> tuple[str, str]:
-    from control.api.checks.names import label_value, qualified
+    from knarr.control.api.checks.names import label_value, qualified
 
     key, _, value = text.partition("=")
     if problems := qualified(key) + label_value(value):

@@ -7,8 +7,8 @@ The kernel routes between the bridges, and one proxy serves all nodes.
 
 from dataclasses import dataclass
 
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
 
 
 @dataclass(frozen=True)

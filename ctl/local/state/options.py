@@ -45,7 +45,7 @@ def size_limit(text: str) -> int:
 
 def log_size(text: str) -> int:
     """The number of bytes in Kubernetes' notation. Raises ValueError if it is too small for a log."""
-    from control.api.formats.quantity import parse
+    from knarr.control.api.formats.quantity import parse
 
     try:
         size = int(parse(text))
@@ -126,7 +126,7 @@ def program_flag(text: str) -> str:
 
 def policy_text(file: str) -> str:
     """The content of an audit policy file; empty for no file. Raises ValueError."""
-    from control.api.security.auditpolicy import parse_rules
+    from knarr.control.api.security.auditpolicy import parse_rules
 
     try:
         if text := file and decode_text(read_repeatably(file)):

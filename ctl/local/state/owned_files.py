@@ -7,8 +7,8 @@ directory in which one of its names is taken, and ``ctl down --purge`` removes o
 import re
 from pathlib import Path
 
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
 from knarr.storage.files import SHARED_TEMP_PREFIX, TEMP_SUFFIX
 
 NAMES = frozenset(
@@ -25,7 +25,7 @@ SCRATCH_PREFIX = ".scratch-"
 
 _DRAFTS = frozenset(Path(name).with_suffix(TEMP_SUFFIX).name for name in NAMES)
 _ENGINE_FILE = re.compile(r"[0-9a-f]{6}\.(?:sock|lock)")
-"""The socket and the lock of an engine: see ``cri_runtime.engine.own_socket``."""
+"""The socket and the lock of an engine: see ``knarr.cri_runtime.engine.own_socket``."""
 
 
 def is_owned(path: Path) -> bool:

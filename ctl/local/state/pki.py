@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER, STORE_CA, STORE_CLIENT
-from ctl.local.state.nodes import Node, nodes
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER, STORE_CA, STORE_CLIENT
+from knarr.ctl.local.state.nodes import Node, nodes
+from knarr.ctl.local.state.settings import Settings
 from knarr.storage.files import replace_file
 
 CA_LIFETIME = timedelta(days=3650)

@@ -10,7 +10,7 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.lib.defaults import RUN_DIR
+from knarr.ctl.lib.defaults import RUN_DIR
 
 TABLE = Path(f"{RUN_DIR}-networks")
 

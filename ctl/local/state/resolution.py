@@ -10,13 +10,13 @@ from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import Any
 
-from ctl.local.state.addresses import interface_of, interfaces, is_local, source_for
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import claim_network
-from ctl.local.state.node_specs import check_numbers, spec_of
-from ctl.local.state.reservations import is_reserved, offsets
-from ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NETWORKS, NODES_MAX, PORTS, Settings, read_settings
+from knarr.ctl.local.state.addresses import interface_of, interfaces, is_local, source_for
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import claim_network
+from knarr.ctl.local.state.node_specs import check_numbers, spec_of
+from knarr.ctl.local.state.reservations import is_reserved, offsets
+from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NETWORKS, NODES_MAX, PORTS, Settings, read_settings
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 
 

@@ -6,14 +6,14 @@ from dataclasses import MISSING, asdict, dataclass, fields
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.local.state.addresses import is_local
-from ctl.local.state.control_plane import ControlPlane, Feature
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
-from ctl.local.state.node_specs import normalize
-from ctl.local.state.options import (
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.local.state.addresses import is_local
+from knarr.ctl.local.state.control_plane import ControlPlane, Feature
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
+from knarr.ctl.local.state.node_specs import normalize
+from knarr.ctl.local.state.options import (
     BACKUPS,
     NODES,
     PLANES,
@@ -29,7 +29,7 @@ from ctl.local.state.options import (
     size_limit,
     switches,
 )
-from ctl.local.state.upgrade_notes import mark_current
+from knarr.ctl.local.state.upgrade_notes import mark_current
 from knarr.storage.files import replace_file
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ cluster is prepared in a staging directory inside it, and its entries are moved 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.owned_files import SCRATCH_PREFIX
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.storage.files import make_directory, remove_durably, replace_file, sync_directory
 
 STAGE = f"{SCRATCH_PREFIX}staging"
@@ -60,7 +60,7 @@ def roll_back(layout: Layout) -> None:
     stage = Layout(layout.state_dir / STAGE)
     if not stage.state_dir.exists():
         return
-    from ctl.lib.directories import remove_tree
+    from knarr.ctl.lib.directories import remove_tree
 
     journal = stage.state_dir / JOURNAL
     is_incomplete = journal.exists() and stage.settings.exists() and not layout.settings.exists()

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.state.layout import Layout
 from knarr.storage.files import replace_file
 
 

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from pathlib import Path
 
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA
-from ctl.local.state.settings import store_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA
+from knarr.ctl.local.state.settings import store_of
 
 Flags = Mapping[str, object]
 

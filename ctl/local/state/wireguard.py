@@ -6,8 +6,8 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.pki import write_private
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.pki import write_private
 
 PROBE = "knarrprobe"
 

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 from knarr.linux.architecture import architecture
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")

@@ -6,20 +6,20 @@ import zlib
 from collections.abc import Iterator
 from typing import Any
 
-from control.api import errors, meta
-from control.api.cluster import default_objects
-from control.api.serialization.encode import encode
-from control.client import Client
-from ctl.local.host.clients import client_of
-from ctl.local.host.converge import Reporter
-from ctl.local.host.readiness import waiting_for
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.pki import METRICS_SERVICE
-from ctl.local.upstream import ingress_warning, roles
+from knarr.control.api import errors, meta
+from knarr.control.api.cluster import default_objects
+from knarr.control.api.serialization.encode import encode
+from knarr.control.client import Client
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.host.converge import Reporter
+from knarr.ctl.local.host.readiness import waiting_for
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.pki import METRICS_SERVICE
+from knarr.ctl.local.upstream import ingress_warning, roles
+from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Service, ServiceAccount
 from knarr.storage.files import replace_file
-from protos.k8s.apiregistration_v1_pb2 import APIService
-from protos.k8s.core_v1_pb2 import ConfigMap, Service, ServiceAccount
 
 CHECKSUM = "knarr.dev/checksum"
 """The annotation of the objects that knarr keeps up to date, with the checksum of what it last wrote."""

@@ -19,16 +19,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ctl.lib.directories import remove_tree
-from ctl.lib.errors import CtlError
-from ctl.local.host.processes import read_pid_file
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import control_plane
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.owned_files import check_unused
-from ctl.local.state.settings import Settings, read_settings, write_settings
-from ctl.local.upstream.binaries import PROGRAMS, VERSION_TIMEOUT_S, Version, check_directory
+from knarr.ctl.lib.directories import remove_tree
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.processes import read_pid_file
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import control_plane
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.owned_files import check_unused
+from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.ctl.local.upstream.binaries import PROGRAMS, VERSION_TIMEOUT_S, Version, check_directory
 
 SWITCHES = ("feature_gates", "runtime_config")
 ARGS = ("apiserver_args", "controller_manager_args", "scheduler_args")
@@ -158,7 +158,7 @@ def _check_switch(layout: Layout, served_by: Version | None, value: str) -> None
 def _release(value: str | None, stored: Settings, served_by: Version | None) -> dict[str, str]:
     """The settings for the programs of ``value``, or for the saved ones, which may have been replaced since."""
     if value is not None:
-        from ctl.local.upstream.download import resolve_binaries
+        from knarr.ctl.local.upstream.download import resolve_binaries
 
         binaries = resolve_binaries(value)
     else:

@@ -23,10 +23,10 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError, URLError
 
-from ctl.lib.console.spinner import ERASE
-from ctl.lib.directories import user_cache
-from ctl.lib.errors import CtlError
-from ctl.local.upstream.binaries import (
+from knarr.ctl.lib.console.spinner import ERASE
+from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.upstream.binaries import (
     DIRECTORY_FORM,
     PROGRAMS,
     Binaries,

@@ -4,8 +4,8 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from control.api.networking.ingress import CLASS_LIST, LEGACY_CLASS, MISSING_CLASS, NAMESPACE
-from protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding
+from knarr.control.api.networking.ingress import CLASS_LIST, LEGACY_CLASS, MISSING_CLASS, NAMESPACE
+from knarr.protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding
 
 NAME = "ingress-class.knarr.dev"
 

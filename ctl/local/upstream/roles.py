@@ -3,16 +3,24 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from control.api.cluster import apiservers
-from control.api.gateway import names as gateway
-from control.api.networking import ingress
-from control.api.pods import images
-from control.api.security import component_roles, jointokens, nodecertificates
-from control.api.security.component_roles import EVENTS, GROUP, PROXY_ON_DEMAND, PROXY_SUBJECTS, READ, rule, subject
-from control.api.storage import claims
-from ctl.local.state.pki import ADDONS_USER, KUBELET_CLIENT_USER
-from protos.k8s import rbac_v1_pb2 as rbac
-from protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding
+from knarr.control.api.cluster import apiservers
+from knarr.control.api.gateway import names as gateway
+from knarr.control.api.networking import ingress
+from knarr.control.api.pods import images
+from knarr.control.api.security import component_roles, jointokens, nodecertificates
+from knarr.control.api.security.component_roles import (
+    EVENTS,
+    GROUP,
+    PROXY_ON_DEMAND,
+    PROXY_SUBJECTS,
+    READ,
+    rule,
+    subject,
+)
+from knarr.control.api.storage import claims
+from knarr.ctl.local.state.pki import ADDONS_USER, KUBELET_CLIENT_USER
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
+from knarr.protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding
 
 NODES = subject("Group", nodecertificates.GROUP)
 _GATEWAY_PLURALS = [resource.partition(".")[0] for resource in gateway.RESOURCES]

@@ -8,24 +8,24 @@ from typing import IO, TYPE_CHECKING
 
 import grpc
 
-from control.api.meta import condition_is
-from control.client import errors
-from cri_runtime.build import parser, plan
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.instructions import read
-from ctl.client.images.client import pb
-from ctl.lib.parsing import cli
-from ctl.local.host.clients import kubelet_of, other_nodes
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
 from knarr.containers.image_replication import CHUNK_BYTES
+from knarr.control.api.meta import condition_is
+from knarr.control.client import errors
+from knarr.cri_runtime.build import parser, plan
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.instructions import read
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.clients import kubelet_of, other_nodes
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.protos.knarr.node_pb2 import ImageRequest
+from knarr.protos.knarr.node_pb2_grpc import NodeStub
 from knarr.rpc.blocking_client import CallFailed
 from knarr.rpc.serving import open_channel
-from protos.knarr.node_pb2 import ImageRequest
-from protos.knarr.node_pb2_grpc import NodeStub
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 RESPONSE_TIMEOUT_S = 5.0
 """The timeout for listing the nodes, and for a node's response to whether it has an image."""

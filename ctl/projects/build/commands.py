@@ -8,30 +8,30 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
-from cri_runtime.build.context import remote
-from cri_runtime.build.context.ignore import Ignore
-from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, coalesce, is_archive, tar_directory
-from ctl.client.fast_config import has_more_servers
-from ctl.client.images.client import pb
-from ctl.client.images.command import image_command
-from ctl.client.images.credentials import all_logins, find_login, has_helpers
-from ctl.client.images.docker_config import PLATFORM, default_proxies
-from ctl.lib.console.progress import Steps, Transfer, build_display
-from ctl.lib.console.text_files import read_stdin
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
-from ctl.projects.build.context import DOCKERFILE, read_dockerfile, read_ignore
-from ctl.projects.build.named_contexts import named_contexts
-from ctl.projects.build.output import parse_output, write_output
 from knarr.containers.image_names import familiar
+from knarr.cri_runtime.build.context import remote
+from knarr.cri_runtime.build.context.ignore import Ignore
+from knarr.cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, coalesce, is_archive, tar_directory
+from knarr.ctl.client.fast_config import has_more_servers
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.credentials import all_logins, find_login, has_helpers
+from knarr.ctl.client.images.docker_config import PLATFORM, default_proxies
+from knarr.ctl.lib.console.progress import Steps, Transfer, build_display
+from knarr.ctl.lib.console.text_files import read_stdin
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.projects.build.context import DOCKERFILE, read_dockerfile, read_ignore
+from knarr.ctl.projects.build.named_contexts import named_contexts
+from knarr.ctl.projects.build.output import parse_output, write_output
 from knarr.rpc.blocking_client import CallFailed
 from knarr.storage.user_files import read_file, read_stream
 
 if TYPE_CHECKING:
-    from ctl.client.context import Context
-    from protos.knarr.images_pb2 import BuildRequest, BuildStart
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.ctl.client.context import Context
+    from knarr.protos.knarr.images_pb2 import BuildRequest, BuildStart
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 _STYLES = ("auto", "plain", "tty")
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
@@ -177,7 +177,7 @@ async def build(
         async with named_contexts(images, contexts) as named:
             start.contexts = named  # type: ignore[assignment]  # plain messages have no map type
             if has_more_servers(cluster) and not options["pull"]:
-                from ctl.projects.build.base_images import fetch_bases
+                from knarr.ctl.projects.build.base_images import fetch_bases
 
                 await fetch_bases(cluster.layout, images, start)
             logins = all_logins(await _images_to_pull(images, start, options) if has_helpers() else None)
@@ -209,7 +209,7 @@ async def _images_to_pull(images: "ImagesStub", start: "BuildStart", options: di
     for a passphrase, so only those of these images run."""
     if not start.dockerfile:
         return None
-    from ctl.projects.build.base_images import list_bases
+    from knarr.ctl.projects.build.base_images import list_bases
 
     missing = []
     for name in (*list_bases(start), *dict(start.contexts).values()):
@@ -261,7 +261,7 @@ async def _metadata(images: "ImagesStub", image_id: str, tags: tuple[str, ...]) 
     """The content of buildx's metadata file, without the provenance."""
     from hashlib import sha256
 
-    from cri_runtime.images.oci.reference import normalize
+    from knarr.cri_runtime.images.oci.reference import normalize
 
     manifest = (await images.Inspect(pb.InspectRequest(image=image_id))).manifest
     document = {
@@ -281,7 +281,7 @@ def _attach_shell(url: str) -> None:
     """Connect the terminal to the shell of a failed step until the shell exits."""
     import asyncio
 
-    from ctl.lib.console.stream_client import StreamTLS, run_stream
+    from knarr.ctl.lib.console.stream_client import StreamTLS, run_stream
 
     cli.echo("You are in a shell in the failed step; changes are discarded. 'exit' ends the build.", err=True)
     asyncio.run(run_stream(url, True, True, StreamTLS()))
@@ -428,7 +428,7 @@ async def from_host(
         ctl image from-host python3 --tag python:host
         ctl image from-host curl --tag curl:host --include /etc/ssl/certs
     """
-    from ctl.lib.console.spinner import spinner
+    from knarr.ctl.lib.console.spinner import spinner
 
     request = pb.FromHostRequest(
         programs=programs,

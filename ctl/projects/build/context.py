@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
-from ctl.lib.errors import CtlError
+from knarr.cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
+from knarr.ctl.lib.errors import CtlError
 from knarr.storage.user_files import read_file
 
 DOCKERFILE = "Dockerfile"

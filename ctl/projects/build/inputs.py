@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from cri_runtime.build import parser, plan
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.expansion import WordError, expand
-from cri_runtime.build.instructions import Arg, Copy, Env, Run, Workdir, read
+from knarr.cri_runtime.build import parser, plan
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.expansion import WordError, expand
+from knarr.cri_runtime.build.instructions import Arg, Copy, Env, Run, Workdir, read
 from knarr.storage.user_files import read_file
 
 _VARIABLE = re.compile(r"\$\{?(\w+)")

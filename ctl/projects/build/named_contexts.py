@@ -6,17 +6,17 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cri_runtime.build.context import remote
-from cri_runtime.build.context.ignore import Ignore
-from cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
-from ctl.client.images.client import pb
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.projects.build.context import read_ignore
+from knarr.cri_runtime.build.context import remote
+from knarr.cri_runtime.build.context.ignore import Ignore
+from knarr.cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.build.context import read_ignore
 from knarr.rpc.blocking_client import CallFailed
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 IMAGE = "docker-image://"
 _NAME = "build-context"

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from ctl.client.images.client import pb
-from ctl.lib.errors import CtlError
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.lib.errors import CtlError
 from knarr.storage.files import replacing
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 TYPES = ("image", "registry", "local", "tar", "oci", "docker")
 

@@ -7,20 +7,20 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.lib.errors import fail
-from ctl.lib.parsing.cli import Group
-from ctl.lib.parsing.parser import read
-from ctl.projects.compose.build_order import in_build_order, sharing_build
-from ctl.projects.compose.labels import PROJECT, SERVICE
-from ctl.projects.compose.model import (
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing.cli import Group
+from knarr.ctl.lib.parsing.parser import read
+from knarr.ctl.projects.compose.build_order import in_build_order, sharing_build
+from knarr.ctl.projects.compose.labels import PROJECT, SERVICE
+from knarr.ctl.projects.compose.model import (
     Service,
 )
-from ctl.projects.compose.progress import report_detail, warn_unsupported_keys
-from ctl.projects.compose.project import Project
-from ctl.projects.compose.supported_keys import UP
+from knarr.ctl.projects.compose.progress import report_detail, warn_unsupported_keys
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.compose.supported_keys import UP
 
 if TYPE_CHECKING:
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 
 def build(context: Context, project: Project, names: Sequence[str], flags: Sequence[str] = ()) -> None:
@@ -49,7 +49,7 @@ def build(context: Context, project: Project, names: Sequence[str], flags: Seque
 
 def run_build(context: Context, args: Sequence[str]) -> None:
     """Run ``ctl image build`` with ``args`` in this process."""
-    from ctl.projects.build.commands import build as build_command
+    from knarr.ctl.projects.build.commands import build as build_command
 
     command, _, values = read(Group("", {"build": build_command}), ["build", *args], lambda: context)
     command.run(context, **values)

@@ -4,13 +4,13 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from cri_runtime.build import parser, plan
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.instructions import read
-from ctl.projects.build.context import find_dockerfile
-from ctl.projects.compose.model import Service
-from ctl.projects.compose.project import Project
 from knarr.containers.image_names import repository_of, split_name
+from knarr.cri_runtime.build import parser, plan
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.instructions import read
+from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.project import Project
 from knarr.storage.user_files import read_file
 
 

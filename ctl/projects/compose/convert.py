@@ -10,23 +10,23 @@ from pathlib import Path
 
 import yaml
 
-from control.api.admission.podsecurity import SAFE_SYSCTLS
-from control.api.defaults import set_defaults
-from control.api.serialization.decode import DecodeError, from_json
-from control.api.validation import validate
-from control.commands.yaml_output import is_plain
-from ctl.client.urls.published import LOCAL_SUFFIX as LOCAL_SUFFIX
-from ctl.client.urls.published import is_public, service_name, service_port_name
-from ctl.lib.errors import fail
-from ctl.projects.compose.model import (
+from knarr.control.api.admission.podsecurity import SAFE_SYSCTLS
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.serialization.decode import DecodeError, from_json
+from knarr.control.api.validation import validate
+from knarr.control.commands.yaml_output import is_plain
+from knarr.ctl.client.urls.published import LOCAL_SUFFIX as LOCAL_SUFFIX
+from knarr.ctl.client.urls.published import is_public, service_name, service_port_name
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.model import (
     Healthcheck,
     Mount,
     Service,
 )
-from ctl.projects.compose.project import RESOURCES, Project, may_be_one_shot, replicas_of, restart_policy_of
-from ctl.projects.compose.schema import Data
-from ctl.projects.compose.security import network_policy, security_context
-from ctl.projects.compose.supported_keys import CONVERT
+from knarr.ctl.projects.compose.project import RESOURCES, Project, may_be_one_shot, replicas_of, restart_policy_of
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.security import network_policy, security_context
+from knarr.ctl.projects.compose.supported_keys import CONVERT
 from knarr.formats.units import duration_s, parse_size
 from knarr.storage.user_files import FileTooLarge, read_file
 

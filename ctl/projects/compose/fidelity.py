@@ -1,8 +1,8 @@
 """Decides whether a Compose project means the same on pods as on the Compose engine. Needs only the project's files."""
 
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.local import LocalConversion
-from ctl.projects.compose.project import Project
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.local import LocalConversion
+from knarr.ctl.projects.compose.project import Project
 
 
 def differences_on_pods(project: Project) -> list[str]:

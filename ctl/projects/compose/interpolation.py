@@ -4,7 +4,7 @@ import re
 from collections import ChainMap
 from collections.abc import Callable, Mapping
 
-from ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX
+from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX
 
 Warn = Callable[[str], None]
 

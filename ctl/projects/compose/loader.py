@@ -13,14 +13,14 @@ from typing import Any, cast
 
 import yaml
 
-from control.api.serialization import yaml_io
-from ctl.lib.console.text_files import read_stdin, read_text, text_of
-from ctl.lib.errors import fail
-from ctl.projects.compose.interpolation import Warn, interpolate, parse_env_file
-from ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
-from ctl.projects.compose.merge import KeyPath, merge
-from ctl.projects.compose.project import RESOURCES, Project, apply_defaults, check, is_true
-from ctl.projects.compose.schema import FILE, Data, long_form, unknown_mount_options
+from knarr.control.api.serialization import yaml_io
+from knarr.ctl.lib.console.text_files import read_stdin, read_text, text_of
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.interpolation import Warn, interpolate, parse_env_file
+from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
+from knarr.ctl.projects.compose.merge import KeyPath, merge
+from knarr.ctl.projects.compose.project import RESOURCES, Project, apply_defaults, check, is_true
+from knarr.ctl.projects.compose.schema import FILE, Data, long_form, unknown_mount_options
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDES = tuple(f"{stem}.override.{suffix}" for stem in ("compose", "docker-compose") for suffix in ("yml", "yaml"))

@@ -10,13 +10,13 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import cast
 
-from control.api.pods.annotations import KEEP_COMPLETED, UNSET_ENV
-from ctl.client.urls.published import HOST_PORTS, is_public, service_name, service_port_name
-from ctl.projects.compose.convert import DOCKER_SOCKET, Conversion, has_probe, object_name
-from ctl.projects.compose.model import Mount, Port, Service
-from ctl.projects.compose.project import Project, replicas_of, restart_policy_of
-from ctl.projects.compose.schema import Data
-from ctl.projects.compose.supported_keys import DEV, REFUSED
+from knarr.control.api.pods.annotations import KEEP_COMPLETED, UNSET_ENV
+from knarr.ctl.client.urls.published import HOST_PORTS, is_public, service_name, service_port_name
+from knarr.ctl.projects.compose.convert import DOCKER_SOCKET, Conversion, has_probe, object_name
+from knarr.ctl.projects.compose.model import Mount, Port, Service
+from knarr.ctl.projects.compose.project import Project, replicas_of, restart_policy_of
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.supported_keys import DEV, REFUSED
 from knarr.linux.architecture import architecture
 
 DOCKER_GRACE_S = 10

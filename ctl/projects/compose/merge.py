@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from copy import deepcopy
 from typing import Any
 
-from ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.schema import Data
 
 KeyPath = tuple[str, ...]
 """The keys that lead to a value."""

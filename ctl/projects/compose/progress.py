@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from functools import cache
 
-from ctl.lib.sanitize import printable
+from knarr.ctl.lib.sanitize import printable
 
 _hides_details = threading.Event()
 

@@ -11,9 +11,9 @@ from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import cast
 
-from ctl.client.images.docker_config import PLATFORM
-from ctl.lib.errors import fail
-from ctl.projects.compose.model import (
+from knarr.ctl.client.images.docker_config import PLATFORM
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.model import (
     FileKind,
     FileResource,
     FileUse,
@@ -22,7 +22,7 @@ from ctl.projects.compose.model import (
     ResourceKind,
     Service,
 )
-from ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.schema import Data
 from knarr.storage.user_files import BYTES_MAX, read_repeatably
 
 FILE_KINDS: tuple[FileKind, ...] = ("secrets", "configs")

@@ -7,12 +7,12 @@ rejected, and a service without external access gets a NetworkPolicy.
 import re
 from collections.abc import Callable
 
-from ctl.lib.errors import fail
-from ctl.projects.compose.model import (
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.model import (
     Service,
 )
-from ctl.projects.compose.project import Project
-from ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.compose.schema import Data
 
 _UNCONFINED = re.compile(r"\w+[=:]unconfined|label[=:](disable|type:(spc|container_runtime|unconfined)_t)")
 _DEFAULT_PROFILES = {"seccomp=builtin": "seccompProfile", "apparmor=docker-default": "appArmorProfile"}

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
 
-from ctl.projects.compose.schema import FILE
+from knarr.ctl.projects.compose.schema import FILE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

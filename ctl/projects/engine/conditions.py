@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ctl.lib.errors import fail
+from knarr.ctl.lib.errors import fail
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerState

@@ -9,19 +9,19 @@ from contextlib import contextmanager
 from graphlib import CycleError, TopologicalSorter
 from typing import TYPE_CHECKING, Any
 
-from ctl.client.docker.container_rows import name_of
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.streams import execute
-from ctl.lib.errors import CtlError, fail
-from ctl.projects.compose.labels import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE
-from ctl.projects.compose.model import (
+from knarr.ctl.client.docker.container_rows import name_of
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.streams import execute
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.compose.labels import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE
+from knarr.ctl.projects.compose.model import (
     HookKind,
     Service,
 )
-from ctl.projects.compose.progress import report_detail, report_progress
-from ctl.projects.compose.project import Project
-from ctl.projects.engine.engine_requests import exec_body, project_of
+from knarr.ctl.projects.compose.progress import report_detail, report_progress
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.engine.engine_requests import exec_body, project_of
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerSummary

@@ -9,10 +9,10 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from ctl.client.docker.config import BIND_RECURSIVE
-from ctl.lib.errors import fail
-from ctl.projects.compose.labels import DEPENDS_ON, DIRECTORY, FILES, HASH, LABEL, ONE_OFF, PROJECT, SERVICE
-from ctl.projects.compose.model import (
+from knarr.ctl.client.docker.config import BIND_RECURSIVE
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.labels import DEPENDS_ON, DIRECTORY, FILES, HASH, LABEL, ONE_OFF, PROJECT, SERVICE
+from knarr.ctl.projects.compose.model import (
     BindOptions,
     Hook,
     Resource,
@@ -20,9 +20,9 @@ from ctl.projects.compose.model import (
     Service,
     model_of,
 )
-from ctl.projects.compose.project import FILE_KINDS, Project, restart_policy_of
-from ctl.projects.compose.schema import Data
-from ctl.projects.compose.supported_keys import REFUSED, UP
+from knarr.ctl.projects.compose.project import FILE_KINDS, Project, restart_policy_of
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.supported_keys import REFUSED, UP
 from knarr.formats.units import parse_duration
 
 _UNHASHED = ("build", "pull_policy", "scale", "deploy", "depends_on", "profiles", "develop")

@@ -6,16 +6,16 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.pull import pull
-from ctl.lib.console.thread_output import redirect_thread_stdout
-from ctl.projects.compose.build import build
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.project import Project
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.pull import pull
+from knarr.ctl.lib.console.thread_output import redirect_thread_stdout
+from knarr.ctl.projects.compose.build import build
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.project import Project
 
 if TYPE_CHECKING:
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 
 T = TypeVar("T")

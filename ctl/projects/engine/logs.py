@@ -8,13 +8,13 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
-from ctl.lib.console.prefixed_lines import PrefixedLines
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.labels import PROJECT
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.engine.containers import Container
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.labels import PROJECT
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.engine.containers import Container
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerState

@@ -6,22 +6,22 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from ctl.client.docker.engine import Client
-from ctl.lib.errors import fail
-from ctl.projects.compose import labels
-from ctl.projects.compose.model import ResourceKind
-from ctl.projects.compose.progress import report_detail, report_progress, warn
-from ctl.projects.compose.project import Project
-from ctl.projects.compose.schema import Data
-from ctl.projects.engine import engine_requests
-from ctl.projects.engine.containers import (
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose import labels
+from knarr.ctl.projects.compose.model import ResourceKind
+from knarr.ctl.projects.compose.progress import report_detail, report_progress, warn
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.engine import engine_requests
+from knarr.ctl.projects.engine.containers import (
     Container,
     containers_of,
     remove_container,
     run_in_reverse_order,
     stop_container,
 )
-from ctl.projects.engine.images import find
+from knarr.ctl.projects.engine.images import find
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Resource

@@ -4,21 +4,21 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
-from ctl.client.context import Context
-from ctl.client.docker.engine import Client
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.streams import execute
-from ctl.projects.compose.model import Hook
-from ctl.projects.compose.progress import report_progress
-from ctl.projects.compose.project import Project
-from ctl.projects.engine.containers import Container, containers_of, run_hooks, stop_container
-from ctl.projects.engine.engine_requests import exec_body
-from ctl.projects.engine.images import ensure_images
-from ctl.projects.engine.logs import Logs
-from ctl.projects.engine.up import Up
-from ctl.projects.watch.loop import NeedsRebuild, Overlays
-from ctl.projects.watch.overlay import Entries, Overlay, archive, copied, removal_commands
-from ctl.projects.watch.rules import has_sync_rules
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.streams import execute
+from knarr.ctl.projects.compose.model import Hook
+from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.engine.containers import Container, containers_of, run_hooks, stop_container
+from knarr.ctl.projects.engine.engine_requests import exec_body
+from knarr.ctl.projects.engine.images import ensure_images
+from knarr.ctl.projects.engine.logs import Logs
+from knarr.ctl.projects.engine.up import Up
+from knarr.ctl.projects.watch.loop import NeedsRebuild, Overlays
+from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, copied, removal_commands
+from knarr.ctl.projects.watch.rules import has_sync_rules
 
 
 class Containers:

@@ -12,18 +12,18 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Literal
 
-from ctl.client.docker.engine import Client
-from ctl.client.images.docker_config import with_proxies
-from ctl.lib.console.text_files import read_text
-from ctl.lib.errors import CtlError, fail
-from ctl.projects.compose import labels
-from ctl.projects.compose.model import Service
-from ctl.projects.compose.progress import report_detail, report_progress, warn, warn_unsupported_keys
-from ctl.projects.compose.project import RESOURCES, Project, replicas_of
-from ctl.projects.compose.schema import Data
-from ctl.projects.engine import engine_requests
-from ctl.projects.engine.conditions import COMPLETED, RUNNING_OR_HEALTHY, STARTED, Wait
-from ctl.projects.engine.containers import (
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.images.docker_config import with_proxies
+from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.compose import labels
+from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.progress import report_detail, report_progress, warn, warn_unsupported_keys
+from knarr.ctl.projects.compose.project import RESOURCES, Project, replicas_of
+from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.engine import engine_requests
+from knarr.ctl.projects.engine.conditions import COMPLETED, RUNNING_OR_HEALTHY, STARTED, Wait
+from knarr.ctl.projects.engine.containers import (
     Container,
     containers_of,
     remove_container,
@@ -32,7 +32,7 @@ from ctl.projects.engine.containers import (
     run_in_reverse_order,
     stop_container,
 )
-from ctl.projects.engine.resources import apply_change, plan_changes
+from knarr.ctl.projects.engine.resources import apply_change, plan_changes
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ImageDetails

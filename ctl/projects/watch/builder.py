@@ -16,16 +16,16 @@ from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 
-from ctl.client.context import Context
-from ctl.lib.console.thread_output import LineWriter, redirect_thread_stdout
-from ctl.lib.errors import explain
-from ctl.projects.compose.build import build
-from ctl.projects.compose.build_order import bases_of, full_name, in_build_order, sharing_build, with_dependents
-from ctl.projects.compose.progress import report_progress, warn
-from ctl.projects.compose.project import Project
-from ctl.projects.watch.extension import Extension
-from ctl.projects.watch.images import Image, Images, draft_name
 from knarr.containers.image_names import repository_of
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.thread_output import LineWriter, redirect_thread_stdout
+from knarr.ctl.lib.errors import explain
+from knarr.ctl.projects.compose.build import build
+from knarr.ctl.projects.compose.build_order import bases_of, full_name, in_build_order, sharing_build, with_dependents
+from knarr.ctl.projects.compose.progress import report_progress, warn
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.watch.extension import Extension
+from knarr.ctl.projects.watch.images import Image, Images, draft_name
 
 PARALLEL_MAX = 4
 """A change of shared code outdates every image, and their builds would compete for the host's memory and CPUs."""

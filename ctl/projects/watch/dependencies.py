@@ -3,8 +3,8 @@
 import re
 from collections.abc import Collection
 
-from ctl.projects.compose.build_order import full_name
-from ctl.projects.compose.project import Project
+from knarr.ctl.projects.compose.build_order import full_name
+from knarr.ctl.projects.compose.project import Project
 
 
 def users_of(project: Project, built: Collection[str]) -> set[str]:

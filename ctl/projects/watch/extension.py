@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from ctl.projects.watch.files import Change
+from knarr.ctl.projects.watch.files import Change
 
 
 class Extension:

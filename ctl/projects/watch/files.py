@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 import watchfiles
 
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.progress import warn
-from ctl.projects.watch.rules import Rule
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.watch.rules import Rule
 
 QUIET_MS = 20
 """A batch of events ends after this time without another one."""

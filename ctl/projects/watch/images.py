@@ -14,15 +14,15 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from ctl.client.context import Context
-from ctl.client.images.client import images_at, pb
-from ctl.lib.errors import CtlError, RpcErrorTranslator, fail
 from knarr.containers.image_names import familiar, split_name
 from knarr.containers.image_replication import is_knarr_runtime, replicate_images
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.images.client import images_at, pb
+from knarr.ctl.lib.errors import CtlError, RpcErrorTranslator, fail
 from knarr.rpc.blocking_client import CallFailed, run_blocking
 
 if TYPE_CHECKING:
-    from protos.knarr.images_pb2_grpc import ImagesStub
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 ID_LENGTH = 12
 _NO_IMAGE = ("NOT_FOUND", "INVALID_ARGUMENT", "DATA_LOSS")

@@ -26,18 +26,18 @@ from os.path import relpath
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError, explain
-from ctl.projects.compose.model import Hook
-from ctl.projects.compose.progress import report_progress, warn
-from ctl.projects.compose.project import Project
-from ctl.projects.watch.builder import Builder
-from ctl.projects.watch.dependencies import awaited_build, users_of
-from ctl.projects.watch.extension import Extension
-from ctl.projects.watch.files import Change, Watcher
-from ctl.projects.watch.images import Images
-from ctl.projects.watch.overlay import Overlay
-from ctl.projects.watch.rules import RELOAD, Rule, reload_rules, rules_of
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError, explain
+from knarr.ctl.projects.compose.model import Hook
+from knarr.ctl.projects.compose.progress import report_progress, warn
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.watch.builder import Builder
+from knarr.ctl.projects.watch.dependencies import awaited_build, users_of
+from knarr.ctl.projects.watch.extension import Extension
+from knarr.ctl.projects.watch.files import Change, Watcher
+from knarr.ctl.projects.watch.images import Images
+from knarr.ctl.projects.watch.overlay import Overlay
+from knarr.ctl.projects.watch.rules import RELOAD, Rule, reload_rules, rules_of
 
 POLL_S = 0.5
 PRUNE_S = 60.0
@@ -65,7 +65,7 @@ class Delay(NamedTuple):
 
 
 class Target(Protocol):
-    """Where the services run. The methods raise the errors that ``ctl.lib.errors.explain`` knows."""
+    """Where the services run. The methods raise the errors that ``knarr.ctl.lib.errors.explain`` knows."""
 
     def load(self, sources: set[Path]) -> Project:
         """Read the project. Add the files that define it to ``sources``, also those that are missing or invalid."""

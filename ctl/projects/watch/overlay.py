@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ctl.projects.compose.model import Hook
-from ctl.projects.watch.files import Change, Stamp
+from knarr.ctl.projects.compose.model import Hook
+from knarr.ctl.projects.watch.files import Change, Stamp
 
 ARGUMENTS_MAX = 200
 """Paths per command line."""

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
-from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore, IgnoreError
-from ctl.client.objects.manifests import has_objects
-from ctl.lib.console.text_files import SUFFIXES
-from ctl.lib.errors import fail
-from ctl.projects.build.context import find_dockerfile, read_ignore
-from ctl.projects.compose.model import Hook, Service, WatchRule
-from ctl.projects.compose.project import Project
+from knarr.cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore, IgnoreError
+from knarr.ctl.client.objects.manifests import has_objects
+from knarr.ctl.lib.console.text_files import SUFFIXES
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.build.context import find_dockerfile, read_ignore
+from knarr.ctl.projects.compose.model import Hook, Service, WatchRule
+from knarr.ctl.projects.compose.project import Project
 
 ACTIONS = ("sync", "sync+restart", "sync+exec", "restart", "rebuild")
 RELOAD = "reload"

@@ -12,8 +12,8 @@ import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
-from ctl.local.backup.checksums import Checksum, is_checksums
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup.checksums import Checksum, is_checksums
 
 FORMAT = 2
 """Format 2 adds Kubernetes' control plane. Other snapshots are written as format 1, which earlier releases read."""
@@ -34,7 +34,7 @@ class Snapshot:
     node_ports: list[int] = field(default_factory=list)
     """The node ports of all Services."""
     user_images: dict[str, str] = field(default_factory=dict)
-    """The IDs of the user's images when the saved cluster started, by name: see ``ctl.testkit.images``."""
+    """The IDs of the user's images when the saved cluster started, by name: see ``knarr.ctl.testkit.images``."""
     files: dict[str, Checksum] = field(default_factory=dict)
     """All other files of the snapshot. Earlier releases wrote neither this field nor ``user_images``."""
     kubernetes_dir: str = ""

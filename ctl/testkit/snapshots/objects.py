@@ -12,15 +12,15 @@ from ipaddress import IPv4Address, IPv4Network
 from random import Random
 from typing import Any
 
-from control.api import meta
-from control.api.codec import from_envelope, to_envelope
-from control.api.kinds import by_name
-from ctl.local.state.settings import Settings
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.coordination_v1_pb2 import Lease
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from protos.k8s.networking_v1_pb2 import Ingress, IPAddress, ServiceCIDR
+from knarr.control.api import meta
+from knarr.control.api.codec import from_envelope, to_envelope
+from knarr.control.api.kinds import by_name
+from knarr.ctl.local.state.settings import Settings
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.coordination_v1_pb2 import Lease
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IPAddress, ServiceCIDR
 
 DISCARDED = (b"/registry/events/", b"/registry/masterleases/")
 ADDRESSES = by_name("ipaddresses").registry_prefix.encode()
@@ -65,7 +65,7 @@ class Adaptation:
         self._edits = {by_name(name).registry_prefix.encode(): edit for name, edit in edits.items()}
 
     def __call__(self, key: bytes, value: bytes) -> tuple[bytes, bytes] | None:
-        """See ``raftstore.snapshot.Edit``. Raises DecodeError."""
+        """See ``knarr.raftstore.snapshot.Edit``. Raises DecodeError."""
         if key.startswith(self._discarded):
             return None
         if key.startswith(ADDRESSES):

@@ -8,8 +8,8 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
-from ctl.lib.errors import CtlError
-from ctl.testkit.rest import RestClient
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.testkit.rest import RestClient
 
 POLL_S, TIMEOUT_S = 0.1, 300.0
 WORKLOADS = ("deployments", "statefulsets", "daemonsets")

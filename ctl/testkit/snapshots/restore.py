@@ -5,15 +5,15 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-from ctl.local.backup.archive import saved_settings, unpack
-from ctl.local.backup.restore import populate
-from ctl.local.backup.volumes import VolumeRelocation
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.owned_files import SCRATCH_PREFIX
-from ctl.local.state.settings import Settings
-from ctl.testkit.snapshots.metadata import BACKUP, VOLUMES, Snapshot
-from ctl.testkit.snapshots.objects import Adaptation, move_ports
+from knarr.ctl.local.backup.archive import saved_settings, unpack
+from knarr.ctl.local.backup.restore import populate
+from knarr.ctl.local.backup.volumes import VolumeRelocation
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.testkit.snapshots.metadata import BACKUP, VOLUMES, Snapshot
+from knarr.ctl.testkit.snapshots.objects import Adaptation, move_ports
 
 
 def restore_objects(

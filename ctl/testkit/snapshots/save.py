@@ -1,4 +1,4 @@
-"""Saves a temporary cluster: ``python -m ctl.testkit.snapshots.save STATE_DIR DESTINATION OPTIONS``.
+"""Saves a temporary cluster: ``python -m knarr.ctl.testkit.snapshots.save STATE_DIR DESTINATION OPTIONS``.
 
 The objects are saved while the cluster runs. If it has volumes, it is then stopped, so that each database shuts down in
 order and its files no longer change. The snapshot gets its name only when it is complete.
@@ -12,23 +12,23 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
-from ctl.admin.snapshot import save_to
-from ctl.lab.cluster import Cluster
-from ctl.lib.errors import CtlError
-from ctl.local.backup import archive
-from ctl.local.backup.checksums import record_files
-from ctl.local.backup.images import check_images, share_images
-from ctl.local.backup.scratch import partial_directory
-from ctl.local.backup.volumes import claim_directories
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import STORE_CLIENT, Layout
-from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import read_settings
-from ctl.testkit import hollow
-from ctl.testkit.images import USER_IMAGES
-from ctl.testkit.rest import RestClient
-from ctl.testkit.snapshots import readiness
-from ctl.testkit.snapshots.metadata import BACKUP, VOLUMES, Snapshot, check_destination, write_metadata
+from knarr.ctl.admin.snapshot import save_to
+from knarr.ctl.lab.cluster import Cluster
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup import archive
+from knarr.ctl.local.backup.checksums import record_files
+from knarr.ctl.local.backup.images import check_images, share_images
+from knarr.ctl.local.backup.scratch import partial_directory
+from knarr.ctl.local.backup.volumes import claim_directories
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import STORE_CLIENT, Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.testkit import hollow
+from knarr.ctl.testkit.images import USER_IMAGES
+from knarr.ctl.testkit.rest import RestClient
+from knarr.ctl.testkit.snapshots import readiness
+from knarr.ctl.testkit.snapshots.metadata import BACKUP, VOLUMES, Snapshot, check_destination, write_metadata
 
 STOP_TIMEOUT_S = 900.0
 
@@ -61,7 +61,7 @@ def _node_ports(api: RestClient) -> list[int]:
 
 def _save_with_containers(layout: Layout, directory: Path, ready: list[str], resume: bool) -> list[str]:
     """Save objects, images and volumes. Returns the names of the volumes."""
-    from ctl.local.backup import volume_archives  # needs Linux
+    from knarr.ctl.local.backup import volume_archives  # needs Linux
 
     cluster, settings, api = Cluster(state_dir=layout.state_dir), read_settings(layout), RestClient(layout)
     cluster.ctl("backup", "create", str(directory / BACKUP))

@@ -8,9 +8,9 @@ such a volume goes unnoticed.
 import os
 from pathlib import Path
 
-from ctl.lib.errors import CtlError
-from ctl.local.backup.checksums import Checksum, Damaged, verify_files
-from ctl.testkit.snapshots.metadata import VOLUMES, Snapshot
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup.checksums import Checksum, Damaged, verify_files
+from knarr.ctl.testkit.snapshots.metadata import VOLUMES, Snapshot
 
 LARGE_BYTES = 16 << 20
 
@@ -34,8 +34,8 @@ def _check_without_checksums(directory: Path, snapshot: Snapshot) -> dict[str, C
     """Check the volumes and the catalog, and return the checksums that the images have. Raises Damaged."""
     if not snapshot.containers:
         return {}
-    from ctl.local.backup.images import CATALOG, STORE, read_catalog, required_blobs
-    from ctl.local.backup.volume_archives import read_owners
+    from knarr.ctl.local.backup.images import CATALOG, STORE, read_catalog, required_blobs
+    from knarr.ctl.local.backup.volume_archives import read_owners
 
     for name in snapshot.volumes:
         read_owners(directory / VOLUMES / f"{name}.tar")

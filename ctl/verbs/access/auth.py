@@ -2,18 +2,18 @@
 
 from collections.abc import Sequence
 
-from control.api.describers import rbac
-from control.api.kinds import UnknownKind, by_name
-from control.client import Client
-from ctl.client.command import cluster_command, output
-from ctl.client.context import Context
-from ctl.client.objects.output import format_objects, parse_output
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with, warn_ignored
-from ctl.lib.printing.table import render
-from protos.k8s import authorization_v1_pb2 as pb
-from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
+from knarr.control.api.describers import rbac
+from knarr.control.api.kinds import UnknownKind, by_name
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command, output
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.output import format_objects, parse_output
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
+from knarr.ctl.lib.printing.table import render
+from knarr.protos.k8s import authorization_v1_pb2 as pb
+from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 
 
 @cluster_command("whoami")

@@ -6,17 +6,17 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-from control.api import errors, meta
-from control.api.cluster.nodes import CONTROL_PLANE
-from control.api.security import revocations
-from control.api.security.nodecertificates import PREFIX
-from control.client import Client
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
-from protos.k8s.core_v1_pb2 import ConfigMap, Node
+from knarr.control.api import errors, meta
+from knarr.control.api.cluster.nodes import CONTROL_PLANE
+from knarr.control.api.security import revocations
+from knarr.control.api.security.nodecertificates import PREFIX
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Node
 
 OPPOSITE = {"Approved": "Denied", "Denied": "Approved"}
 
@@ -63,8 +63,8 @@ async def revoke(
     control_planes = (await client.list(Node, label_selector=CONTROL_PLANE)).items
     privileged = {PREFIX + node.metadata.name for node in control_planes}
     if context.is_own_cluster():
-        from ctl.local.state.pki import identities
-        from ctl.local.state.settings import read_settings
+        from knarr.ctl.local.state.pki import identities
+        from knarr.ctl.local.state.settings import read_settings
 
         privileged |= {identity.user for identity in identities(read_settings(context.layout))}
     for user in users:

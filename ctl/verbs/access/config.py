@@ -5,15 +5,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from control.client.kubeconfig import entries
-from ctl.client.config import NoCluster
-from ctl.client.config_source import Source, UnusableContext, source_of, warn_about_source
-from ctl.client.context import Context
-from ctl.client.objects.output import format_document, parse_output
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import output, warn_ignored
-from ctl.lib.printing.table import render
+from knarr.control.client.kubeconfig import entries
+from knarr.ctl.client.config import NoCluster
+from knarr.ctl.client.config_source import Source, UnusableContext, source_of, warn_about_source
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.output import format_document, parse_output
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import output, warn_ignored
+from knarr.ctl.lib.printing.table import render
 from knarr.storage.user_files import read_file
 
 FIELDS = ("cluster", "user", "namespace")
@@ -43,7 +43,7 @@ def config_source(context: Context) -> Source:
 
 def change_config(context: Context, change: Callable[[dict[str, Any]], None]) -> Path:
     """Change the config with ``change``; returns the changed file. Raises CtlError."""
-    from ctl.client.kubeconfig import change_merged
+    from knarr.ctl.client.kubeconfig import change_merged
 
     def edit(config: dict[str, Any]) -> None:
         if not config:
@@ -213,9 +213,9 @@ def add_user(
     Grant permissions with roles: 'ctl create rolebinding ann --clusterrole=view --user=ann'. The context is also added
     for kubectl: to the cluster's kubeconfig file, and to the files to which 'ctl up' has added the cluster.
     """
-    from ctl.client import cluster_kubeconfig
-    from ctl.client.kubeconfig import change_merged, put
-    from ctl.local.state.pki import issue_user
+    from knarr.ctl.client import cluster_kubeconfig
+    from knarr.ctl.client.kubeconfig import change_merged, put
+    from knarr.ctl.local.state.pki import issue_user
 
     layout = context.layout
     tls = layout.tls(f"user-{name}")
@@ -243,15 +243,15 @@ config = cli.Group(
         "get-contexts": get_contexts,
         "use-context": use_context,
         "set-context": set_context,
-        "rename-context": "ctl.verbs.access.config_entries:rename_context",
-        "get-clusters": "ctl.verbs.access.config_entries:get_clusters",
-        "get-users": "ctl.verbs.access.config_entries:get_users",
-        "set": "ctl.verbs.access.config_entries:set_",
-        "unset": "ctl.verbs.access.config_entries:unset",
-        "set-cluster": "ctl.verbs.access.config_entries:set_cluster",
-        "set-credentials": "ctl.verbs.access.config_entries:set_credentials",
-        "delete-cluster": "ctl.verbs.access.config_entries:delete_cluster",
-        "delete-user": "ctl.verbs.access.config_entries:delete_user",
+        "rename-context": "knarr.ctl.verbs.access.config_entries:rename_context",
+        "get-clusters": "knarr.ctl.verbs.access.config_entries:get_clusters",
+        "get-users": "knarr.ctl.verbs.access.config_entries:get_users",
+        "set": "knarr.ctl.verbs.access.config_entries:set_",
+        "unset": "knarr.ctl.verbs.access.config_entries:unset",
+        "set-cluster": "knarr.ctl.verbs.access.config_entries:set_cluster",
+        "set-credentials": "knarr.ctl.verbs.access.config_entries:set_credentials",
+        "delete-cluster": "knarr.ctl.verbs.access.config_entries:delete_cluster",
+        "delete-user": "knarr.ctl.verbs.access.config_entries:delete_user",
         "delete-context": delete_context,
         "add-user": add_user,
     },

@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from control.client.kubeconfig import entries
-from ctl.client.context import Context
-from ctl.client.kubeconfig import put
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.access.config import change_config, config_source
+from knarr.control.client.kubeconfig import entries
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.kubeconfig import put
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.access.config import change_config, config_source
 from knarr.storage.user_files import read_file
 
 EXEC_API_VERSION = "client.authentication.k8s.io/v1"
@@ -226,7 +226,7 @@ def set_credentials(
     ),
 ) -> None:
     """Add or modify a user: 'ctl config set-credentials ann --token=...'."""
-    from ctl.client.objects.generators import parse_pair
+    from knarr.ctl.client.objects.generators import parse_pair
 
     if token and (username or password):
         raise CtlError("you cannot specify more than one authentication method at the same time: --token, --username")

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ctl.client.command import for_each
-from ctl.client.objects.manifests import read_objects
-from ctl.client.objects.output import dry_run_note, echo_objects, parse_output, warnings_about
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.client.command import for_each
+from knarr.ctl.client.objects.manifests import read_objects
+from knarr.ctl.client.objects.output import dry_run_note, echo_objects, parse_output, warnings_about
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from ctl.client.objects.targets import Target
+    from knarr.control.api.meta import ApiObject
+    from knarr.ctl.client.objects.targets import Target
 
 
 async def write_each(

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from control.api.codec import DecodeError, yaml_documents
-from ctl.lib.errors import CtlError
+from knarr.control.api.codec import DecodeError, yaml_documents
+from knarr.ctl.lib.errors import CtlError
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 
 def parse_patch(text: str, patch_type: str) -> Any:
@@ -27,8 +27,8 @@ def parse_patch(text: str, patch_type: str) -> Any:
 
 def apply_patch(obj: ApiObject, text: str, patch_type: str) -> Any:
     """Apply a patch to the object. Raises CtlError, which names the invalid field."""
-    from control.api.codec import from_json, to_json
-    from control.api.patching.patch import PatchError, apply_operations, merge, strategic
+    from knarr.control.api.codec import from_json, to_json
+    from knarr.control.api.patching.patch import PatchError, apply_operations, merge, strategic
 
     patch, before = parse_patch(text, patch_type), to_json(obj)
     try:

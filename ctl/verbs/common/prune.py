@@ -6,21 +6,21 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from control.api.kind import Kind
-from control.api.kinds import UnknownKind, by_message, by_name, message_type
-from control.client import Client, errors
-from control.commands.apply import LAST_APPLIED
-from control.commands.listing import list_all
-from ctl.client.objects.deletion import wait_until_gone
-from ctl.client.objects.output import dry_run_note
-from ctl.client.objects.resources import full_name
-from ctl.client.objects.targets import Target
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
+from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import UnknownKind, by_message, by_name, message_type
+from knarr.control.client import Client, errors
+from knarr.control.commands.apply import LAST_APPLIED
+from knarr.control.commands.listing import list_all
+from knarr.ctl.client.objects.deletion import wait_until_gone
+from knarr.ctl.client.objects.output import dry_run_note
+from knarr.ctl.client.objects.resources import full_name
+from knarr.ctl.client.objects.targets import Target
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 DEFAULT_PRUNE_KINDS = (
     *("configmaps", "endpoints", "namespaces", "persistentvolumeclaims", "persistentvolumes", "pods"),
@@ -32,7 +32,7 @@ DEFAULT_PRUNE_KINDS = (
 
 @dataclass(frozen=True)
 class Deletion:
-    """How to delete objects: the values of ``ctl.lib.parsing.flags.deletion``."""
+    """How to delete objects: the values of ``knarr.ctl.lib.parsing.flags.deletion``."""
 
     cascade: str = "background"
     grace_period: int = -1

@@ -4,13 +4,13 @@ import sys
 from collections.abc import Sequence
 from contextlib import aclosing
 
-from control.client.http.blocking_transport import BlockingTransport
-from control.client.http.login import Login
-from control.client.http.messages import Call
-from ctl.client.config import configured_target
-from ctl.client.context import Context
-from ctl.lib.console.text_files import read_stdin
-from ctl.lib.errors import CtlError
+from knarr.control.client.http.blocking_transport import BlockingTransport
+from knarr.control.client.http.login import Login
+from knarr.control.client.http.messages import Call
+from knarr.ctl.client.config import configured_target
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.text_files import read_stdin
+from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import run_blocking
 from knarr.storage.user_files import read_file
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 
 if TYPE_CHECKING:
-    from protos.k8s import apps_v1_pb2 as apps
+    from knarr.protos.k8s import apps_v1_pb2 as apps
 
 REVISION = "deployment.kubernetes.io/revision"
 

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
-from control.api.kind import Kind
-from control.client import Client, errors
+from knarr.control.api.kind import Kind
+from knarr.control.client import Client, errors
 
 ATTEMPTS = 5
 

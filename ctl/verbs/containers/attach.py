@@ -1,12 +1,12 @@
 """``ctl attach``: connects to the streams of a container's main process."""
 
-from control.client import Client
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.client.objects.pods import container_of, resolve_pod
-from ctl.lib.console.streams import attach_to
-from ctl.lib.errors import Failure
-from ctl.lib.parsing import cli
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.pods import container_of, resolve_pod
+from knarr.ctl.lib.console.streams import attach_to
+from knarr.ctl.lib.errors import Failure
+from knarr.ctl.lib.parsing import cli
 
 
 @cluster_command(in_loop=True)

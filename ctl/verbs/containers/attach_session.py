@@ -2,14 +2,14 @@
 
 import asyncio
 
-from control.api.kinds import by_message
-from control.client import Client, errors
-from ctl.lib.console.streams import RUNNING_DEADLINE_S, attach_to
-from ctl.lib.errors import CtlError
-from ctl.verbs.containers.logs import print_all
-from ctl.verbs.read.wait import until
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2 as stream
+from knarr.control.api.kinds import by_message
+from knarr.control.client import Client, errors
+from knarr.ctl.lib.console.streams import RUNNING_DEADLINE_S, attach_to
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.containers.logs import print_all
+from knarr.ctl.verbs.read.wait import until
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import stream_pb2 as stream
 
 EXIT_STATUS_TIMEOUT_S = 5.0
 """How long a pod's status may still report a container as running after it has exited."""

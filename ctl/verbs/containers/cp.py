@@ -8,15 +8,15 @@ from collections.abc import Sequence
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO, NamedTuple
 
-from control.client import Client, errors
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.client.objects.pods import container_of, resolve_pod
-from ctl.lib.console.streams import exec_with_files
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.control.client import Client, errors
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.pods import container_of, resolve_pod
+from knarr.ctl.lib.console.streams import exec_with_files
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 from knarr.installation import portable
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NOT_FOUND = (126, 127)
 """The exit codes for a command that is not found in the container."""

@@ -3,17 +3,17 @@
 import random
 from collections.abc import Sequence
 
-from control.client import Client
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.client.objects.debug_containers import PROFILES, copy_of, ephemeral_container_patch, node_debug_pod
-from ctl.client.objects.generators import parse_pairs
-from ctl.client.objects.pods import container_of
-from ctl.client.objects.resources import one_object
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.containers.attach_session import attach_or_print_log, wait_until_started
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.debug_containers import PROFILES, copy_of, ephemeral_container_patch, node_debug_pod
+from knarr.ctl.client.objects.generators import parse_pairs
+from knarr.ctl.client.objects.pods import container_of
+from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.containers.attach_session import attach_or_print_log, wait_until_started
+from knarr.protos.k8s import core_v1_pb2 as core
 
 LETTERS = "bcdfghjklmnpqrstvwxz2456789"
 """The characters of generated names. They form no words."""

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from control.client import Client
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.client.objects.pods import container_of, resolve_pod
-from ctl.lib.console.streams import exec_in
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.pods import container_of, resolve_pod
+from knarr.ctl.lib.console.streams import exec_in
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
 
 
 @cluster_command("exec", in_loop=True)

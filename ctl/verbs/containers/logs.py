@@ -4,20 +4,20 @@ import re
 from collections.abc import Sequence
 from datetime import datetime
 
-from control.api.kinds import by_name
-from control.client import Client, errors
-from control.commands.listing import list_all
-from ctl.client.command import run_in_loop
-from ctl.client.context import Context
-from ctl.client.objects.pods import container_names, container_of, pods_of, resolve_pod
-from ctl.client.objects.resources import one_object
-from ctl.lib.console.terminal import write_all
-from ctl.lib.errors import CtlError, explain
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.lib.parsing.flags import refuse_with, warn_ignored
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import stream_pb2 as stream
+from knarr.control.api.kinds import by_name
+from knarr.control.client import Client, errors
+from knarr.control.commands.listing import list_all
+from knarr.ctl.client.command import run_in_loop
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.pods import container_names, container_of, pods_of, resolve_pod
+from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.lib.console.terminal import write_all
+from knarr.ctl.lib.errors import CtlError, explain
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import stream_pb2 as stream
 
 TAIL_BY_SELECTOR = 10
 """How many lines of each pod are shown when a selector is used, like kubectl."""
@@ -45,7 +45,7 @@ async def logs(
     limit: int | None,
     insecure_skip_tls_verify_backend: bool,
 ) -> None:
-    """The full path of ``ctl.verbs.fastpath.logs``."""
+    """The full path of ``knarr.ctl.verbs.fastpath.logs``."""
     if bool(words) == bool(selector) or len(words) > 2:
         raise CtlError("expected 'logs [-f] [-p] (POD | TYPE/NAME) [-c CONTAINER]', or -l LABELS")
     if since and since_time:

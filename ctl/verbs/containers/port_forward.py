@@ -10,14 +10,14 @@ from functools import partial
 
 import grpc
 
-from control.client import Client, errors
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.client.objects.forwarding import find_port, service_of, splice
-from ctl.client.objects.generators import check_port
-from ctl.client.objects.pods import resolve_pod
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.control.client import Client, errors
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.forwarding import find_port, service_of, splice
+from knarr.ctl.client.objects.generators import check_port
+from knarr.ctl.client.objects.pods import resolve_pod
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 LOOPBACK = ("127.0.0.1", "::1")
 

@@ -2,15 +2,15 @@
 
 from collections.abc import Sequence
 
-from ctl.client.command import dry_run, filenames, output, resolve_files, save_config, validation
-from ctl.client.context import Context
-from ctl.client.objects.definitions import definitions_first
-from ctl.client.objects.discovery import KindDiscovery
-from ctl.client.objects.manifests import read_manifests
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with, warn_ignored
-from ctl.verbs.create.common import create_objects
+from knarr.ctl.client.command import dry_run, filenames, output, resolve_files, save_config, validation
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.definitions import definitions_first
+from knarr.ctl.client.objects.discovery import KindDiscovery
+from knarr.ctl.client.objects.manifests import read_manifests
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
+from knarr.ctl.verbs.create.common import create_objects
 
 
 @cli.command("create")
@@ -40,7 +40,7 @@ def from_files(
     if not files:
         raise CtlError("must specify one of -f and -k, or a kind: see 'ctl create -h'")
     if raw:
-        from ctl.verbs.common.raw import send_raw
+        from knarr.ctl.verbs.common.raw import send_raw
 
         refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--selector": selector})
         warn_ignored("with --raw", {"--save-config": saves, "--validate": validate != "strict"})
@@ -57,24 +57,24 @@ def from_files(
 create = cli.Group(
     str(from_files.text),
     {
-        "clusterrole": "ctl.verbs.create.rbac:cluster_role",
-        "clusterrolebinding": "ctl.verbs.create.rbac:cluster_role_binding",
-        "configmap": "ctl.verbs.create.configuration:config_map",
-        "cronjob": "ctl.verbs.create.workloads:cron_job",
-        "deployment": "ctl.verbs.create.workloads:deployment",
-        "ingress": "ctl.verbs.create.ingress:ingress",
-        "ingressclass": "ctl.verbs.create.ingress:ingress_class",
-        "job": "ctl.verbs.create.workloads:job",
-        "namespace": "ctl.verbs.create.configuration:namespace",
-        "poddisruptionbudget": "ctl.verbs.create.limits:disruption_budget",
-        "priorityclass": "ctl.verbs.create.limits:priority_class",
-        "quota": "ctl.verbs.create.limits:quota",
-        "role": "ctl.verbs.create.rbac:role",
-        "rolebinding": "ctl.verbs.create.rbac:role_binding",
-        "secret": "ctl.verbs.create.secrets:secret",
-        "service": "ctl.verbs.create.services:service",
-        "serviceaccount": "ctl.verbs.create.configuration:service_account",
-        "token": "ctl.verbs.create.tokens:token",
+        "clusterrole": "knarr.ctl.verbs.create.rbac:cluster_role",
+        "clusterrolebinding": "knarr.ctl.verbs.create.rbac:cluster_role_binding",
+        "configmap": "knarr.ctl.verbs.create.configuration:config_map",
+        "cronjob": "knarr.ctl.verbs.create.workloads:cron_job",
+        "deployment": "knarr.ctl.verbs.create.workloads:deployment",
+        "ingress": "knarr.ctl.verbs.create.ingress:ingress",
+        "ingressclass": "knarr.ctl.verbs.create.ingress:ingress_class",
+        "job": "knarr.ctl.verbs.create.workloads:job",
+        "namespace": "knarr.ctl.verbs.create.configuration:namespace",
+        "poddisruptionbudget": "knarr.ctl.verbs.create.limits:disruption_budget",
+        "priorityclass": "knarr.ctl.verbs.create.limits:priority_class",
+        "quota": "knarr.ctl.verbs.create.limits:quota",
+        "role": "knarr.ctl.verbs.create.rbac:role",
+        "rolebinding": "knarr.ctl.verbs.create.rbac:role_binding",
+        "secret": "knarr.ctl.verbs.create.secrets:secret",
+        "service": "knarr.ctl.verbs.create.services:service",
+        "serviceaccount": "knarr.ctl.verbs.create.configuration:service_account",
+        "token": "knarr.ctl.verbs.create.tokens:token",
     },
     aliases={
         "cj": "cronjob",

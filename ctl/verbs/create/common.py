@@ -6,15 +6,15 @@ from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import Any
 
-from ctl.client.command import dry_run, output, save_config
-from ctl.client.context import Context
-from ctl.client.objects.definitions import NewDefinitions
-from ctl.client.objects.discovery import KindDiscovery
-from ctl.client.objects.manifests import apply_namespace
-from ctl.client.objects.output import dry_run_note, echo_objects, parse_output
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import implied_validation
-from ctl.verbs.common.bulk_write import write_each
+from knarr.ctl.client.command import dry_run, output, save_config
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.definitions import NewDefinitions
+from knarr.ctl.client.objects.discovery import KindDiscovery
+from knarr.ctl.client.objects.manifests import apply_namespace
+from knarr.ctl.client.objects.output import dry_run_note, echo_objects, parse_output
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import implied_validation
+from knarr.ctl.verbs.common.bulk_write import write_each
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -49,7 +49,7 @@ def create_objects(
     ``documents``: the JSON of objects that were read from files.
     """
     if saves:
-        from control.commands.apply import set_last_applied
+        from knarr.control.commands.apply import set_last_applied
 
         for obj, document in zip_longest(objects, documents):
             if mode != "client":

@@ -6,14 +6,14 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from pathlib import Path
 
-from control.api.codec import to_json
-from ctl.lib.console.envfiles import env_lines
-from ctl.lib.console.text_files import limit_total
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.create.common import generator
+from knarr.control.api.codec import to_json
+from knarr.ctl.lib.console.envfiles import env_lines
+from knarr.ctl.lib.console.text_files import limit_total
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.create.common import generator
+from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.storage.user_files import read_file
-from protos.k8s import core_v1_pb2 as core
 
 ENV_NAME = re.compile(r"[-._a-zA-Z][-._a-zA-Z0-9]*")
 
@@ -73,7 +73,7 @@ def config_map(
 
 def append_hash(obj: core.ConfigMap | core.Secret) -> None:
     """Append the hash of its content to the object's name, as kubectl computes it."""
-    from ctl.lib.kustomize.generators import name_hash
+    from knarr.ctl.lib.kustomize.generators import name_hash
 
     document = to_json(obj)
     content = {"kind": document["kind"], "name": obj.metadata.name, "data": document.get("data", {})}

@@ -3,12 +3,12 @@
 import re
 from collections.abc import Sequence
 
-from control.api.networking.ingress import CONTROLLER
-from ctl.client.objects.generators import parse_pair
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.create.common import generator
-from protos.k8s import networking_v1_pb2 as networking
+from knarr.control.api.networking.ingress import CONTROLLER
+from knarr.ctl.client.objects.generators import parse_pair
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.create.common import generator
+from knarr.protos.k8s import networking_v1_pb2 as networking
 
 RULE = re.compile(
     r"(?P<host>[^/=,:]*)(?P<path>/[^=,]*)?=(?P<service>[^:,]+):(?P<port>[^,]+)(?P<tls>,tls(=(?P<secret>.*))?)?"

@@ -1,14 +1,14 @@
 """``ctl create quota``, ``priorityclass`` and ``poddisruptionbudget``."""
 
-from ctl.client.objects.generators import parse_pairs, parse_selector
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.create.common import generator
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
-from protos.k8s import scheduling_v1_pb2 as scheduling
-from protos.k8s.intstr_pb2 import IntOrString
-from protos.k8s.resource_pb2 import Quantity
+from knarr.ctl.client.objects.generators import parse_pairs, parse_selector
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.create.common import generator
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
+from knarr.protos.k8s import scheduling_v1_pb2 as scheduling
+from knarr.protos.k8s.intstr_pb2 import IntOrString
+from knarr.protos.k8s.resource_pb2 import Quantity
 
 
 @generator("quota")

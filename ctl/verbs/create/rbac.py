@@ -3,13 +3,13 @@
 from collections.abc import Iterator, Sequence
 from typing import TypeVar
 
-from control.api.kinds import UnknownKind, by_name
-from ctl.client.objects.generators import parse_pairs
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
-from ctl.verbs.create.common import generator
-from protos.k8s import rbac_v1_pb2 as rbac
+from knarr.control.api.kinds import UnknownKind, by_name
+from knarr.ctl.client.objects.generators import parse_pairs
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.verbs.create.common import generator
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 GROUP = "rbac.authorization.k8s.io"
 VERBS = cli.option(

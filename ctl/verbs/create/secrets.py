@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from control.commands.output import json_text
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.create.common import generator
-from ctl.verbs.create.configuration import ENV_FILE, FILE, HASH, LITERAL, append_hash, entries
 from knarr.containers.image_names import HUB_LOGIN_KEY, encode_auth
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.commands.output import json_text
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.create.common import generator
+from knarr.ctl.verbs.create.configuration import ENV_FILE, FILE, HASH, LITERAL, append_hash, entries
+from knarr.protos.k8s import core_v1_pb2 as core
 
 DOCKER_CONFIG = ".dockerconfigjson"
 

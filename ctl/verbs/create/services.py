@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from ctl.client.objects.generators import RFC1035_LABEL, check_name, check_port, target_port
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.create.common import generator
-from protos.k8s import core_v1_pb2 as core
+from knarr.ctl.client.objects.generators import RFC1035_LABEL, check_name, check_port, target_port
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.create.common import generator
+from knarr.protos.k8s import core_v1_pb2 as core
 
 PORTS = cli.option(
     "--tcp", "ports", multiple=True, commas=True, metavar="PORT[:TARGET]", help="Port, and target port of the pods."

@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 
-from ctl.client.context import Context
-from ctl.client.objects.output import format_objects, parse_output
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.lib.parsing.flags import output
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.output import format_objects, parse_output
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.parsing.flags import output
+from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
 from knarr.rpc.blocking_client import run_blocking
-from protos.k8s.authentication_v1_pb2 import TokenRequest
 
 BOUND = ("Pod", "Secret", "Node")
 """The kinds of objects to which a token can be bound."""

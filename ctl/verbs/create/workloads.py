@@ -3,20 +3,20 @@
 import re
 from collections.abc import Sequence
 
-from ctl.client.command import dry_run, output, save_config
-from ctl.client.context import Context
-from ctl.client.objects.generators import check_name, check_port
-from ctl.client.objects.resources import one_object
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import implied_validation
-from ctl.verbs.create.common import create_objects, generator
 from knarr.containers.image_names import base_name
+from knarr.ctl.client.command import dry_run, output, save_config
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.generators import check_name, check_port
+from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import implied_validation
+from knarr.ctl.verbs.create.common import create_objects, generator
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 from knarr.rpc import blocking_client
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.meta_v1_pb2 import OwnerReference
 
 MANUAL = {"cronjob.kubernetes.io/instantiate": "manual"}
 """The annotation of jobs that a user created from a CronJob, not its schedule."""

@@ -1,16 +1,16 @@
-"""``ctl apply``: its flags, and the fast path (the server does the merge). See ``ctl.verbs.manifests.apply``."""
+"""``ctl apply``: its flags, and the fast path (the server does the merge). See ``knarr.ctl.verbs.manifests.apply``."""
 
 from __future__ import annotations
 
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import deletion, dry_run, filenames, output, validation
-from ctl.verbs.fastpath.client import fallback, server_of, uses_only
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import deletion, dry_run, filenames, output, validation
+from knarr.ctl.verbs.fastpath.client import fallback, server_of, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 
 @cli.command("apply")
@@ -37,15 +37,15 @@ if TYPE_CHECKING:
 def from_files(context: Context, **values: Any) -> None:
     """Create or update objects from a file."""
     if not _try_fast_path(context, values):
-        fallback(context, "ctl.verbs.manifests.apply", values)
+        fallback(context, "knarr.ctl.verbs.manifests.apply", values)
 
 
 apply = cli.Group(
     str(from_files.text),
     {
-        "edit-last-applied": "ctl.verbs.manifests.last_applied:edit",
-        "set-last-applied": "ctl.verbs.manifests.last_applied:set_",
-        "view-last-applied": "ctl.verbs.manifests.last_applied:view",
+        "edit-last-applied": "knarr.ctl.verbs.manifests.last_applied:edit",
+        "set-last-applied": "knarr.ctl.verbs.manifests.last_applied:set_",
+        "view-last-applied": "knarr.ctl.verbs.manifests.last_applied:view",
     },
     default_command=from_files,
 )
@@ -61,7 +61,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     server = server_of(context)
     if server is None:
         return False
-    from ctl.verbs.fastpath.files import manifests_of
+    from knarr.ctl.verbs.fastpath.files import manifests_of
 
     texts = manifests_of(values["files"])
     if texts is None:

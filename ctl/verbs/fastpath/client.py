@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 
-from ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
     from typing import Any
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
     from knarr.rpc.blocking_client import CallFailed
 
 TIMEOUT_S = 30.0
@@ -71,7 +71,7 @@ class Server:
         except FallbackNeeded:
             return False
         if failed:
-            from ctl.lib.errors import Failure
+            from knarr.ctl.lib.errors import Failure
 
             raise Failure(1)
         return True
@@ -92,7 +92,7 @@ class Server:
 
     def error(self, err: CallFailed) -> Exception:
         """The ApiError of a failed call."""
-        from control.client.grpc_errors import to_api_error
+        from knarr.control.client.grpc_errors import to_api_error
 
         return to_api_error(err, self.address)
 
@@ -116,7 +116,7 @@ def uses_only(allowed: Collection[str], command: cli.Command, values: dict[str, 
 
 def server_of(context: Context, file: str = "answers") -> Server | None:
     """A client that uses the messages of a .proto file. None if the flags or the config need the full client."""
-    from ctl.client.fast_config import access_of
+    from knarr.ctl.client.fast_config import access_of
 
     has_more = any(
         value is not None and value != ()
@@ -128,7 +128,7 @@ def server_of(context: Context, file: str = "answers") -> Server | None:
         return None
     from knarr.rpc.lite_protobuf import load_protos
 
-    name = f"protos.knarr.{file}_plain_pb2"
+    name = f"knarr.protos.knarr.{file}_plain_pb2"
     tables = __import__(name, fromlist=["MESSAGES"])
     try:
         return Server(access, context.namespace or access.namespace, load_protos(tables))
@@ -152,7 +152,7 @@ def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
 
 def fallback(context: Context, module: str, values: dict[str, Any], **attributes: Any) -> None:
     """Run the full path of a command, which is the function in ``module`` that has the module's name."""
-    from ctl.client.command import cluster_command
+    from knarr.ctl.client.command import cluster_command
 
     name = module.rpartition(".")[2]
     function = getattr(__import__(module, fromlist=[name]), name)

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from ctl.client.fast_config import has_more_servers
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import CASCADES, all_namespaces, dry_run, selection
-from ctl.verbs.fastpath.client import fallback, server_of, split, to_targets, uses_only
+from knarr.ctl.client.fast_config import has_more_servers
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import CASCADES, all_namespaces, dry_run, selection
+from knarr.ctl.verbs.fastpath.client import fallback, server_of, split, to_targets, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 FAST_OPTIONS = ("output_format", "grace_period", "now", "force", "wait", "ignore_not_found")
 """The options that the fast path implements, in addition to ``-f`` or to ``FAST_SELECTORS``."""
@@ -44,7 +44,7 @@ FAST_SELECTORS = ("selector", "field_selector", "everything", "all_namespaces")
 def delete(context: Context, **values: Any) -> None:
     """Delete objects: 'ctl delete pod x y', 'ctl delete rc/x svc/y', 'ctl delete pods -l app=x'."""
     if not _try_fast_path(context, values):
-        fallback(context, "ctl.verbs.modify.delete", values)
+        fallback(context, "knarr.ctl.verbs.modify.delete", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
@@ -70,7 +70,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
         return False
     texts: list[str] | None = []
     if files:
-        from ctl.verbs.fastpath.files import manifests_of
+        from knarr.ctl.verbs.fastpath.files import manifests_of
 
         texts = manifests_of(files)
     if texts is None:

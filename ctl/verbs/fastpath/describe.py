@@ -1,16 +1,16 @@
-"""``ctl describe``: its flags, and the fast path (server-side rendering). See ``ctl.verbs.read.describe``."""
+"""``ctl describe``: its flags, and the fast path (server-side rendering). See ``knarr.ctl.verbs.read.describe``."""
 
 from __future__ import annotations
 
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import all_namespaces, filenames, selectors
-from ctl.verbs.fastpath.client import fallback, server_of, split, to_targets, uses_only
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import all_namespaces, filenames, selectors
+from knarr.ctl.verbs.fastpath.client import fallback, server_of, split, to_targets, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 FAST_OPTIONS = ("all_namespaces", "selector", "field_selector")
 """The options that the fast path implements."""
@@ -29,7 +29,7 @@ WITH_URL = ("svc", "service", "ing", "ingress", "gtw", "gateway", "httproute", "
 def describe(context: Context, **values: Any) -> None:
     """Show details of objects: 'ctl describe pod x', 'ctl describe nodes', 'ctl describe rc/kubia svc/web'."""
     if not _try_fast_path(context, values):
-        fallback(context, "ctl.verbs.read.describe", values)
+        fallback(context, "knarr.ctl.verbs.read.describe", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
@@ -56,7 +56,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     response = server.read("Describe", request, "DescribeResponse")
     if response is None:
         return False
-    from ctl.lib.printing.tabwriter import layout
+    from knarr.ctl.lib.printing.tabwriter import layout
 
     for number, description in enumerate(response.descriptions):
         lines = [_localize_times(line, response.mark) for line in description.lines]

@@ -1,18 +1,18 @@
-"""``ctl get``: its flags, and the fast path in which the server renders the output. See ``ctl.verbs.read.get``."""
+"""``ctl get``: its flags, and the fast path in which the server renders the output. See ``ctl/verbs/read/get.py``."""
 
 from __future__ import annotations
 
-from ctl.client.fast_config import has_more_servers
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import FORMATS, all_namespaces, filenames, output, selectors
-from ctl.lib.printing.table import StreamingTable, render
-from ctl.verbs.fastpath.client import DETAILS, Server, fallback, server_of, split, to_targets, uses_only
+from knarr.ctl.client.fast_config import has_more_servers
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import FORMATS, all_namespaces, filenames, output, selectors
+from knarr.ctl.lib.printing.table import StreamingTable, render
+from knarr.ctl.verbs.fastpath.client import DETAILS, Server, fallback, server_of, split, to_targets, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 FAST_OPTIONS = ("all_namespaces", "selector", "field_selector", "output_format", "no_headers")
 """The options that the fast path implements."""
@@ -49,7 +49,7 @@ TEMPLATES = ("jsonpath", "custom-columns", "go-template")
 def get(context: Context, **values: Any) -> None:
     """Display objects: 'ctl get pods', 'ctl get rc,svc -o wide', 'ctl get pod/x -o yaml', 'ctl get all -A'."""
     if not _try_fast_path(context, values):
-        fallback(context, "ctl.verbs.read.get", values)
+        fallback(context, "knarr.ctl.verbs.read.get", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
@@ -93,7 +93,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     if form in TEMPLATES:
         import json
 
-        from ctl.lib.printing.templates import fill
+        from knarr.ctl.lib.printing.templates import fill
 
         text = fill(form, template, json.loads(text), not values["no_headers"])
     cli.echo(text, nl=False, raw=True)

@@ -1,17 +1,17 @@
-"""``ctl logs``: its flags, and the fast path for the log of one container. See ``ctl.verbs.containers.logs``."""
+"""``ctl logs``: its flags, and the fast path for the log of one container. See ``knarr.ctl.verbs.containers.logs``."""
 
 from __future__ import annotations
 
-from ctl.client.fast_config import has_more_servers
-from ctl.lib.console.fd_output import write_all
-from ctl.lib.parsing import cli
-from ctl.verbs.fastpath.client import FallbackNeeded, fallback, server_of, uses_only
+from knarr.ctl.client.fast_config import has_more_servers
+from knarr.ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.fastpath.client import FallbackNeeded, fallback, server_of, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.client.context import Context
+    from knarr.ctl.client.context import Context
 
 STDOUT = 1
 FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_bytes")
@@ -44,7 +44,7 @@ FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_
 def logs(context: Context, **values: Any) -> None:
     """Print a container's log: 'ctl logs POD', 'ctl logs -f rc/kubia', 'ctl logs -l run=kubia --prefix'."""
     if not _try_fast_path(context, values):
-        fallback(context, "ctl.verbs.containers.logs", values)
+        fallback(context, "knarr.ctl.verbs.containers.logs", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:

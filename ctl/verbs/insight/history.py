@@ -5,23 +5,23 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from control.api.formats.times import format_seconds
-from control.client import Client
-from control.commands.output import json_text
-from ctl.client.command import all_namespaces, cluster_command
-from ctl.client.context import Context
-from ctl.client.objects.resources import one_object, resolve_kind
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
-from ctl.lib.parsing.timestamps import age, format_local
-from ctl.lib.printing.table import render
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.formats.times import format_seconds
+from knarr.control.client import Client
+from knarr.control.commands.output import json_text
+from knarr.ctl.client.command import all_namespaces, cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.resources import one_object, resolve_kind
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.lib.parsing.timestamps import age, format_local
+from knarr.ctl.lib.printing.table import render
+from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 LAB = "lab"
-"""The author of partitions, kills and pauses of lab machines (``ctl.lab.events``)."""
+"""The author of partitions, kills and pauses of lab machines (``knarr.ctl.lab.events``)."""
 COMPONENTS = "system:"
 BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
 """The prefixes of changes that no user requested. The last matches "and 3 more"."""
@@ -84,7 +84,7 @@ async def history(
 
 async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
     """Add to each update what it changed, as far as the history of its object still has it."""
-    from control.client import errors
+    from knarr.control.client import errors
 
     known: dict[str, dict[str, pb.Version]] = {}
     for version in (candidate for candidate in versions if candidate.verb.startswith("update")):
@@ -101,8 +101,8 @@ async def _lab_events(
     context: Context, client: Client, words: Sequence[str], all_namespaces: bool
 ) -> "Sequence[core.Event]":
     """The actions of 'ctl lab' on the named machine, or on all machines."""
-    from control.client import errors
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.control.client import errors
+    from knarr.protos.k8s import core_v1_pb2 as core
 
     selector = f"reportingComponent={LAB}"
     if words:
@@ -138,9 +138,9 @@ async def url_line(context: Context, client: Client, ref: pb.ObjectRef) -> list[
     """The line with the URL of an object, if it has one."""
     if not ref.name or ref.kind not in ("Service", "Ingress", "Gateway", "HTTPRoute", "GRPCRoute"):
         return []
-    from control.api.kinds import by_kind
-    from ctl.client.objects.discovery import discover_gateway_api
-    from ctl.client.urls.summary import url_text
+    from knarr.control.api.kinds import by_kind
+    from knarr.ctl.client.objects.discovery import discover_gateway_api
+    from knarr.ctl.client.urls.summary import url_text
 
     if ref.kind not in ("Service", "Ingress"):
         await discover_gateway_api(client)

@@ -4,16 +4,16 @@ import json
 import os
 from collections.abc import Iterator, Sequence
 
-from control.client import Client
-from control.commands.output import json_text
-from control.insight.otlp import PATH, request_of
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.printing.table import render
-from ctl.verbs.insight.history import reference
-from protos.knarr import insight_pb2 as pb
+from knarr.control.client import Client
+from knarr.control.commands.output import json_text
+from knarr.control.insight.otlp import PATH, request_of
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.verbs.insight.history import reference
+from knarr.protos.knarr import insight_pb2 as pb
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
 """OpenTelemetry's variable: the URL of a collector, which then also gets the trace."""

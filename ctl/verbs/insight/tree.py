@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator, Sequence
 
-from control.client import Client
-from control.commands.output import json_text
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.lib.parsing import cli
-from ctl.verbs.insight.history import reference, url_line
-from protos.knarr import insight_pb2 as pb
+from knarr.control.client import Client
+from knarr.control.commands.output import json_text
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.insight.history import reference, url_line
+from knarr.protos.knarr import insight_pb2 as pb
 
 
 @cluster_command()
@@ -21,7 +21,7 @@ async def tree(
     """Show what an object owns or routes to: 'ctl tree deployment/web', 'ctl tree ingress/shop'."""
     ref = reference(context, words)
     if client.is_http:
-        from ctl.client.objects import client_insight
+        from knarr.ctl.client.objects import client_insight
 
         response = await client_insight.tree(client, ref)
     else:

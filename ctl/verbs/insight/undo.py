@@ -5,22 +5,22 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from control.api.codec import from_json, to_json
-from control.api.kinds import by_message, message_type
-from control.client import Client, errors
-from control.commands.messages import format_name
-from control.insight.changes import changes
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.client.objects.revert import RevertConflict, body, for_recreation, revert_change
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.verbs.insight.history import author_of, is_component, reference
-from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.kinds import by_message, message_type
+from knarr.control.client import Client, errors
+from knarr.control.commands.messages import format_name
+from knarr.control.insight.changes import changes
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.revert import RevertConflict, body, for_recreation, revert_change
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.insight.history import author_of, is_component, reference
+from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
+from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 VERSIONS = 200
 """How many versions of an object are searched for its last change by a user."""

@@ -5,23 +5,23 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from shutil import get_terminal_size
 
-from control.api.groups.addons import missing_crd_hint
-from control.api.kinds import KNOWN, UnknownKind
-from control.client import Client, errors
-from control.commands.listing import page_size
-from control.commands.output import json_text
-from ctl.client.command import all_namespaces
-from ctl.client.config import NoCluster
-from ctl.client.context import Context
-from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
-from ctl.client.objects.explanations import explain_object
-from ctl.client.objects.pods import WORKLOADS, resolve_object
-from ctl.client.objects.resources import full_name, parse_requests
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.insight.history import reference, url_line
+from knarr.control.api.groups.addons import missing_crd_hint
+from knarr.control.api.kinds import KNOWN, UnknownKind
+from knarr.control.client import Client, errors
+from knarr.control.commands.listing import page_size
+from knarr.control.commands.output import json_text
+from knarr.ctl.client.command import all_namespaces
+from knarr.ctl.client.config import NoCluster
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
+from knarr.ctl.client.objects.explanations import explain_object
+from knarr.ctl.client.objects.pods import WORKLOADS, resolve_object
+from knarr.ctl.client.objects.resources import full_name, parse_requests
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.insight.history import reference, url_line
+from knarr.protos.knarr import insight_pb2 as pb
 from knarr.rpc.blocking_client import run_blocking
-from protos.knarr import insight_pb2 as pb
 
 LOOKUP_KINDS = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
 """The kinds in which a bare name is looked up, after pods."""
@@ -56,8 +56,8 @@ def why(
         raise CtlError(f"specify a kind or an object, as in 'ctl why --verb {verb} pods'")
     kind, _, name = "/".join(words).partition("/")
     if kind in CONTAINER_KINDS and not verb:
-        from ctl.client.docker import why as why_containers
-        from ctl.client.docker.engine import connect
+        from knarr.ctl.client.docker import why as why_containers
+        from knarr.ctl.client.docker.engine import connect
 
         engine = connect(context)
         return _print(why_containers.explain(engine, name) if name else why_containers.overview(engine), output_format)
@@ -87,8 +87,8 @@ def _explain_containers(context: Context, name: str, has_cluster: bool) -> pb.Wh
     """Explain a container, or all of them, if the engine is running and no other cluster is meant; otherwise None."""
     with suppress(CtlError, OSError):
         if (not has_cluster or context.is_own_cluster()) and (path := context.listening_engine_socket()):
-            from ctl.client.docker import why as why_containers
-            from ctl.client.docker.engine import Client as Engine
+            from knarr.ctl.client.docker import why as why_containers
+            from knarr.ctl.client.docker.engine import Client as Engine
 
             return why_containers.explain(Engine(path), name) if name else why_containers.overview(Engine(path), False)
     return None
@@ -144,7 +144,7 @@ async def _resolve_target(context: Context, client: Client, words: Sequence[str]
 
 async def _find_gateway_object(client: Client, name: str, namespace: str) -> str:
     """``TYPE/NAME`` of the route or the Gateway with this name; "" if there is none."""
-    from control.api.gateway import names
+    from knarr.control.api.gateway import names
 
     await discover_gateway_api(client)
     installed = [resource for resource in (*names.ROUTES.values(), names.GATEWAYS) if resource in KNOWN.defined()]

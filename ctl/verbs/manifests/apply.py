@@ -6,19 +6,19 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from control.api.serialization.documents import Manifest
-from control.client import Client, errors
-from control.commands.apply import apply_one, configuration_of, set_last_applied
-from ctl.client.context import Context
-from ctl.client.field_managers import SERVER_SIDE_MANAGER
-from ctl.client.objects.apply_migration import migrate
-from ctl.client.objects.definitions import NewDefinitions, definitions_first
-from ctl.client.objects.manifests import apply_namespace, read_manifests
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with, warn_ignored
-from ctl.verbs.common.bulk_write import write_each
-from ctl.verbs.common.prune import Deletion, prune_objects
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.client import Client, errors
+from knarr.control.commands.apply import apply_one, configuration_of, set_last_applied
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.field_managers import SERVER_SIDE_MANAGER
+from knarr.ctl.client.objects.apply_migration import migrate
+from knarr.ctl.client.objects.definitions import NewDefinitions, definitions_first
+from knarr.ctl.client.objects.manifests import apply_namespace, read_manifests
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
+from knarr.ctl.verbs.common.bulk_write import write_each
+from knarr.ctl.verbs.common.prune import Deletion, prune_objects
 
 CONFLICT_HINT = """Other managers own these fields. To take them over, use --force-conflicts. To leave them to their
 owners, remove them from the file. To share ownership, set them to their current values."""
@@ -43,7 +43,7 @@ async def apply(
     overwrite: bool,
     **deletion: Any,
 ) -> None:
-    """The full path of ``ctl.verbs.fastpath.apply``."""
+    """The full path of ``knarr.ctl.verbs.fastpath.apply``."""
     if not files:
         raise CtlError("must specify one of -f and -k")
     if prune and bool(selector) == everything:

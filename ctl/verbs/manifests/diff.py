@@ -6,24 +6,24 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from difflib import unified_diff
 from typing import TYPE_CHECKING, Any
 
-from control.api.kinds import by_message
-from control.api.serialization.documents import Manifest
-from control.api.serialization.encode import to_json, without_managed_fields
-from control.client import Client, errors
-from control.commands.apply import LAST_APPLIED, apply_one
-from control.commands.messages import format_name
-from control.commands.output import to_yaml
-from ctl.client.command import cluster_command, filenames
-from ctl.client.context import Context
-from ctl.client.objects.manifests import apply_namespace, read_manifests
-from ctl.client.objects.resources import one_object
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
-from ctl.verbs.manifests.apply import apply_on_server
+from knarr.control.api.kinds import by_message
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.api.serialization.encode import to_json, without_managed_fields
+from knarr.control.client import Client, errors
+from knarr.control.commands.apply import LAST_APPLIED, apply_one
+from knarr.control.commands.messages import format_name
+from knarr.control.commands.output import to_yaml
+from knarr.ctl.client.command import cluster_command, filenames
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.manifests import apply_namespace, read_manifests
+from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.verbs.manifests.apply import apply_on_server
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 FAILED = 2
 """The exit code for errors. Like diff, 1 means that there are differences."""
@@ -112,10 +112,10 @@ async def _diff_history(
     """The changes to an object between two points in time."""
     from datetime import datetime
 
-    from ctl.lib.parsing.timestamps import format_local, parse_moment
-    from ctl.verbs.insight.history import reference
-    from ctl.verbs.read.get import get_one
-    from protos.knarr import insight_pb2 as pb
+    from knarr.ctl.lib.parsing.timestamps import format_local, parse_moment
+    from knarr.ctl.verbs.insight.history import reference
+    from knarr.ctl.verbs.read.get import get_one
+    from knarr.protos.knarr import insight_pb2 as pb
 
     kind, name = one_object(words)
     ref, now = reference(context, words), datetime.now().astimezone()

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from ctl.client.context import Context
-from ctl.lib.parsing import cli
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing import cli
 
 
 @cli.command()
@@ -13,7 +13,7 @@ def kustomize(
     file: str = cli.option("-o", "--output", default="", metavar="FILE", help="File to write the manifests to."),
 ) -> None:
     """Build the kustomization in a directory and print its manifests; 'ctl apply -k DIRECTORY' applies them."""
-    from ctl.lib.kustomize.build import build
+    from knarr.ctl.lib.kustomize.build import build
 
     text = build(Path(directory))
     if file:

@@ -6,23 +6,23 @@ import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
-from control.api.kinds import by_message
-from control.api.serialization.documents import Manifest
-from control.client import Client
-from control.commands.apply import LAST_APPLIED, applied_text, configuration_of
-from control.commands.messages import format_name
-from control.commands.output import json_text, to_yaml
-from ctl.client.command import cluster_command, dry_run, filenames, output
-from ctl.client.context import Context
-from ctl.client.objects.manifests import apply_namespace, read_manifests
-from ctl.client.objects.targets import Selection, Target, find_targets, selection
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.verbs.common.bulk_write import write_each
-from ctl.verbs.modify.edit import edit_document
+from knarr.control.api.kinds import by_message
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.client import Client
+from knarr.control.commands.apply import LAST_APPLIED, applied_text, configuration_of
+from knarr.control.commands.messages import format_name
+from knarr.control.commands.output import json_text, to_yaml
+from knarr.ctl.client.command import cluster_command, dry_run, filenames, output
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.manifests import apply_namespace, read_manifests
+from knarr.ctl.client.objects.targets import Selection, Target, find_targets, selection
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.verbs.common.bulk_write import write_each
+from knarr.ctl.verbs.modify.edit import edit_document
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 
 async def _text(client: Client, target: Target) -> str:

@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.api.serialization.documents import Manifest
-from control.client import Client
-from control.commands.apply import LAST_APPLIED, set_last_applied
-from ctl.client.command import cluster_command, dry_run, filenames, output, save_config, validation
-from ctl.client.context import Context
-from ctl.client.objects.manifests import apply_namespace, read_manifests
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import deletion, refuse_with, warn_ignored
-from ctl.verbs.common.bulk_write import write_each
-from ctl.verbs.common.prune import Deletion
-from ctl.verbs.common.raw import send_raw
-from protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.client import Client
+from knarr.control.commands.apply import LAST_APPLIED, set_last_applied
+from knarr.ctl.client.command import cluster_command, dry_run, filenames, output, save_config, validation
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.manifests import apply_namespace, read_manifests
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import deletion, refuse_with, warn_ignored
+from knarr.ctl.verbs.common.bulk_write import write_each
+from knarr.ctl.verbs.common.prune import Deletion
+from knarr.ctl.verbs.common.raw import send_raw
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 
 if TYPE_CHECKING:
-    from protos.k8s import apps_v1_pb2 as apps
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import apps_v1_pb2 as apps
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 @cluster_command()

@@ -6,18 +6,18 @@ import time
 from collections.abc import Sequence
 from typing import Any, Unpack
 
-from control.client import Client, errors
-from control.commands.messages import FORCE_WARNING, format_deleted, format_name
-from ctl.client.context import Context
-from ctl.client.objects.deletion import wait_until_gone
-from ctl.client.objects.output import dry_run_note
-from ctl.client.objects.targets import Selection, Target, find_targets
-from ctl.lib.errors import CtlError, Failure, explain
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.lib.parsing.flags import refuse_with, warn_ignored
-from ctl.verbs.fastpath.client import split
-from ctl.verbs.fastpath.delete import grace_s
+from knarr.control.client import Client, errors
+from knarr.control.commands.messages import FORCE_WARNING, format_deleted, format_name
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.deletion import wait_until_gone
+from knarr.ctl.client.objects.output import dry_run_note
+from knarr.ctl.client.objects.targets import Selection, Target, find_targets
+from knarr.ctl.lib.errors import CtlError, Failure, explain
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
+from knarr.ctl.verbs.fastpath.client import split
+from knarr.ctl.verbs.fastpath.delete import grace_s
 
 
 async def delete(
@@ -37,9 +37,9 @@ async def delete(
     raw: str,
     **which: Unpack[Selection],
 ) -> None:
-    """The full path of ``ctl.verbs.fastpath.delete``."""
+    """The full path of ``knarr.ctl.verbs.fastpath.delete``."""
     if raw:
-        from ctl.verbs.common.raw import send_raw
+        from knarr.ctl.verbs.common.raw import send_raw
 
         selectors = {"--selector": which["selector"], "--field-selector": which["field_selector"]}
         refuse_with("--raw", {"TYPE or NAME": resources, **selectors, "--all": which["everything"]})
@@ -71,7 +71,7 @@ async def delete(
     control_planes = _control_planes(context, targets, force) if dry_run == "none" else []
     done, failed = await _delete(client, targets, grace, cascade, force, ignore_not_found, dry_run, output_format)
     for name in control_planes:
-        from ctl.local.membership.controlplane import remove_lost_member
+        from knarr.ctl.local.membership.controlplane import remove_lost_member
 
         cli.echo(remove_lost_member(context.layout, name), err=output_format == "name")
     if wait and not force and dry_run == "none":
@@ -97,7 +97,7 @@ def _control_planes(context: Context, targets: Sequence[Target], force: bool) ->
     nodes = [target.name for target in targets if target.kind.plural == "nodes"]
     if not nodes or not context.is_own_cluster():
         return []
-    from ctl.local.membership.controlplane import control_planes_among  # here: other objects need none of this
+    from knarr.ctl.local.membership.controlplane import control_planes_among  # here: other objects need none of this
 
     return control_planes_among(context.layout, nodes, force)
 

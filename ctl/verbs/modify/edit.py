@@ -10,18 +10,18 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Unpack
 
-from control.api.codec import DecodeError, from_json, typed_in, yaml_documents
-from control.api.kind import Kind
-from control.api.serialization.encode import without_managed_fields
-from control.client import Client, errors
-from control.commands.messages import format_name
-from control.commands.output import to_yaml
-from ctl.client.command import cluster_command, filenames
-from ctl.client.context import Context
-from ctl.client.objects.targets import Selection, find_targets
-from ctl.lib.console.text_files import read_text
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
+from knarr.control.api.codec import DecodeError, from_json, typed_in, yaml_documents
+from knarr.control.api.kind import Kind
+from knarr.control.api.serialization.encode import without_managed_fields
+from knarr.control.client import Client, errors
+from knarr.control.commands.messages import format_name
+from knarr.control.commands.output import to_yaml
+from knarr.ctl.client.command import cluster_command, filenames
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.targets import Selection, find_targets
+from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 HEADER = """# Please edit the object below. Lines beginning with a '#' will be ignored,
 # and an empty file will abort the edit. If an error occurs while saving this file will be

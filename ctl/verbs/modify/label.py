@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
-from control.client import Client
-from ctl.client.command import all_namespaces, cluster_command, dry_run, output
-from ctl.client.context import Context
-from ctl.client.objects.targets import Selection, Target, find_targets, selection
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import expected_version, local, refuse_with
-from ctl.verbs.common.bulk_write import write_each, write_local
+from knarr.control.client import Client
+from knarr.ctl.client.command import all_namespaces, cluster_command, dry_run, output
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.targets import Selection, Target, find_targets, selection
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import expected_version, local, refuse_with
+from knarr.ctl.verbs.common.bulk_write import write_each, write_local
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 Changes = dict[str, str | None]
 """New values by key; None removes the key."""

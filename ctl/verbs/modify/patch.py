@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Unpack
 
-from control.client import Client
-from ctl.client.command import cluster_command, dry_run, filenames, output
-from ctl.client.context import Context
-from ctl.client.objects.targets import Selection, Target, find_targets
-from ctl.lib.console.text_files import read_text
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import local, refuse_with
-from ctl.verbs.common.bulk_write import write_each, write_local
-from ctl.verbs.common.local_patch import apply_patch, parse_patch
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command, dry_run, filenames, output
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.targets import Selection, Target, find_targets
+from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import local, refuse_with
+from knarr.ctl.verbs.common.bulk_write import write_each, write_local
+from knarr.ctl.verbs.common.local_patch import apply_patch, parse_patch
 
 
 @cluster_command()

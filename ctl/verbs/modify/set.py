@@ -7,27 +7,27 @@ from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
-from control.client import Client
-from ctl.client.command import cluster_command, dry_run, output
-from ctl.client.context import Context
-from ctl.client.objects.generators import parse_pair, parse_pairs, parse_selector
-from ctl.client.objects.resources import one_object
-from ctl.client.objects.targets import Target, find_targets, selection
-from ctl.lib.console.envfiles import env_lines
-from ctl.lib.console.text_files import read_stdin
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import expected_version, local, refuse_with, warn_ignored
-from ctl.verbs.common.bulk_write import write_each, write_local
-from ctl.verbs.common.update_retry import update
-from ctl.verbs.create.rbac import SUBJECTS, subjects_of
-from ctl.verbs.modify.label import split_changes
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_pb2 import Quantity
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command, dry_run, output
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.generators import parse_pair, parse_pairs, parse_selector
+from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.client.objects.targets import Target, find_targets, selection
+from knarr.ctl.lib.console.envfiles import env_lines
+from knarr.ctl.lib.console.text_files import read_stdin
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import expected_version, local, refuse_with, warn_ignored
+from knarr.ctl.verbs.common.bulk_write import write_each, write_local
+from knarr.ctl.verbs.common.update_retry import update
+from knarr.ctl.verbs.create.rbac import SUBJECTS, subjects_of
+from knarr.ctl.verbs.modify.label import split_changes
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_pb2 import Quantity
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
-    from protos.k8s import rbac_v1_pb2 as rbac
+    from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 Containers = list[core.Container]
 

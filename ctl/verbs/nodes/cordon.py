@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from control.client import Client
-from ctl.client.command import cluster_command, dry_run
-from ctl.client.context import Context
-from ctl.client.objects.nodes import set_unschedulable
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command, dry_run
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.nodes import set_unschedulable
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 async def select_nodes(client: Client, nodes: Sequence[str], selector: str) -> list[str]:

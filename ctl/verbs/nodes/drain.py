@@ -3,20 +3,20 @@
 import asyncio
 from collections.abc import Sequence
 
-from control.client import Client
-from ctl.client.command import cluster_command, dry_run
-from ctl.client.context import Context
-from ctl.client.objects.nodes import (
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command, dry_run
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.nodes import (
     Removal,
     Rules,
     drain_node,
     set_unschedulable,
 )
-from ctl.client.objects.output import dry_run_note
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.verbs.nodes.cordon import SELECTOR, select_nodes
+from knarr.ctl.client.objects.output import dry_run_note
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.verbs.nodes.cordon import SELECTOR, select_nodes
 
 
 @cluster_command(in_loop=True)

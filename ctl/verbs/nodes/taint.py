@@ -3,16 +3,16 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.kinds import by_name
-from control.client import Client
-from ctl.client.command import cluster_command, dry_run, output
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import implied_validation
-from ctl.verbs.common.bulk_write import write_each
-from ctl.verbs.common.update_retry import update
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.kinds import by_name
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command, dry_run, output
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import implied_validation
+from knarr.ctl.verbs.common.bulk_write import write_each
+from knarr.ctl.verbs.common.update_retry import update
+from knarr.protos.k8s import core_v1_pb2 as core
 
 EFFECTS = ("NoSchedule", "PreferNoSchedule", "NoExecute")
 

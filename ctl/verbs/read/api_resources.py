@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from control.api.kinds import KNOWN, VERBS, UnknownKind, verbs_of
-from control.client import Client
-from ctl.client.command import cluster_command
-from ctl.client.context import Context
-from ctl.lib.parsing import cli
-from ctl.lib.printing.table import render
-from protos.knarr.cluster_pb2 import Resource
+from knarr.control.api.kinds import KNOWN, VERBS, UnknownKind, verbs_of
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.table import render
+from knarr.protos.knarr.cluster_pb2 import Resource
 
 HEADER = ("NAME", "SHORTNAMES", "APIVERSION", "NAMESPACED", "KIND")
 

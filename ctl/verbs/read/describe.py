@@ -3,17 +3,17 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.kind import Kind
-from control.client import Client, errors
-from control.commands.describe import describe_object
-from control.commands.listing import list_all
-from ctl.client.context import Context
-from ctl.client.objects.manifests import requests_of
-from ctl.client.objects.resources import Request
-from ctl.client.urls.summary import url_texts
-from ctl.lib.errors import CtlError, Failure, explain
-from ctl.lib.parsing import cli
-from ctl.lib.printing import tabwriter
+from knarr.control.api.kind import Kind
+from knarr.control.client import Client, errors
+from knarr.control.commands.describe import describe_object
+from knarr.control.commands.listing import list_all
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.manifests import requests_of
+from knarr.ctl.client.objects.resources import Request
+from knarr.ctl.client.urls.summary import url_texts
+from knarr.ctl.lib.errors import CtlError, Failure, explain
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import tabwriter
 
 
 async def describe(
@@ -27,7 +27,7 @@ async def describe(
     field_selector: str,
     show_events: bool | None,
 ) -> None:
-    """The full path of ``ctl.verbs.fastpath.describe``."""
+    """The full path of ``knarr.ctl.verbs.fastpath.describe``."""
     namespace = "" if all_namespaces else context.current_namespace()
     targets: list[tuple[Kind, Any]] = []
     failed = False

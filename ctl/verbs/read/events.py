@@ -5,18 +5,18 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Any
 
-from control.api.printers.core import seen_summary
-from control.client import Client, errors
-from control.commands.events import event_sort_key, events_about, selector_for
-from ctl.client.command import all_namespaces, cluster_command, output
-from ctl.client.context import Context
-from ctl.client.objects.output import format_objects, parse_output
-from ctl.client.objects.resources import one_object
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.printing.table import render
-from ctl.lib.sanitize import printable
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.printers.core import seen_summary
+from knarr.control.client import Client, errors
+from knarr.control.commands.events import event_sort_key, events_about, selector_for
+from knarr.ctl.client.command import all_namespaces, cluster_command, output
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.output import format_objects, parse_output
+from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.lib.sanitize import printable
+from knarr.protos.k8s import core_v1_pb2 as core
 
 __all__ = ["event_sort_key", "events", "events_about", "selector_for"]
 

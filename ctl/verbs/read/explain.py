@@ -3,14 +3,14 @@
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 
-from control.api.kinds import by_message, message_type
-from control.api.openapi import Schema, name_of, schemas_of
-from ctl.client.context import Context
-from ctl.client.objects.discovery import KindDiscovery
-from ctl.client.objects.resources import resolve_kind
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
+from knarr.control.api.kinds import by_message, message_type
+from knarr.control.api.openapi import Schema, name_of, schemas_of
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.discovery import KindDiscovery
+from knarr.ctl.client.objects.resources import resolve_kind
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
 
 WIDTH = 76
 ENUM_MAX = 4

@@ -7,22 +7,22 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from control.api.kind import Kind
-from control.api.printers.columns import Columns
-from control.client import Client, errors
-from control.commands.listing import list_all
-from ctl.client.command import run_in_loop
-from ctl.client.context import Context
-from ctl.client.objects.manifests import requests_of
-from ctl.client.objects.output import Output, document_of, format_document, format_objects, parse_output, sort_key
-from ctl.client.objects.resources import Request
-from ctl.lib.errors import CtlError, Failure, explain
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
-from ctl.lib.printing.table import StreamingTable, render
+from knarr.control.api.kind import Kind
+from knarr.control.api.printers.columns import Columns
+from knarr.control.client import Client, errors
+from knarr.control.commands.listing import list_all
+from knarr.ctl.client.command import run_in_loop
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.manifests import requests_of
+from knarr.ctl.client.objects.output import Output, document_of, format_document, format_objects, parse_output, sort_key
+from knarr.ctl.client.objects.resources import Request
+from knarr.ctl.lib.errors import CtlError, Failure, explain
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.lib.printing.table import StreamingTable, render
 
 if TYPE_CHECKING:
-    from control.api.meta import ApiObject
+    from knarr.control.api.meta import ApiObject
 
 
 @dataclass(frozen=True)
@@ -70,7 +70,7 @@ async def get(
     subresource: str | None,
     with_events: bool,
 ) -> None:
-    """The full path of ``ctl.verbs.fastpath.get``."""
+    """The full path of ``knarr.ctl.verbs.fastpath.get``."""
     selection = {"--selector": selector, "--field-selector": field_selector, "--all-namespaces": all_namespaces}
     columns = {"--show-labels": show_labels, "--label-columns": label_columns, "--show-kind": show_kind}
     changes = {"--watch": watch, "--watch-only": watch_only, "--output-watch-events": with_events}
@@ -123,7 +123,7 @@ async def _resolve_past_time(client: Client, text: str, options: Options) -> Opt
     """Return the options for showing the objects at a past time, and print that time."""
     from datetime import datetime
 
-    from ctl.lib.parsing.timestamps import age, format_local, parse_moment
+    from knarr.ctl.lib.parsing.timestamps import age, format_local, parse_moment
 
     now = datetime.now().astimezone()
     request = parse_moment(text, now)
@@ -143,7 +143,7 @@ async def _resolve_past_time(client: Client, text: str, options: Options) -> Opt
 
 
 def _raw(context: Context, path: str, has_arguments: bool, output_format: str) -> None:
-    from ctl.verbs.common.raw import print_raw
+    from knarr.ctl.verbs.common.raw import print_raw
 
     if has_arguments:
         raise CtlError("arguments may not be passed when --raw is specified")

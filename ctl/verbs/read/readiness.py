@@ -19,20 +19,20 @@ from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.api import meta
-from control.api.codec import to_json
-from control.api.formats.selectors import selector_of
-from control.api.pods.crash_loops import has_crashed
-from control.client import Client, errors
-from ctl.client.objects.targets import Target
-from ctl.lib.errors import CtlError
-from ctl.verbs.common.rollout_status import REVISION, progress
-from protos.k8s.apps_v1_pb2 import ReplicaSet
-from protos.k8s.core_v1_pb2 import Pod
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.control.api import meta
+from knarr.control.api.codec import to_json
+from knarr.control.api.formats.selectors import selector_of
+from knarr.control.api.pods.crash_loops import has_crashed
+from knarr.control.client import Client, errors
+from knarr.ctl.client.objects.targets import Target
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.common.rollout_status import REVISION, progress
+from knarr.protos.k8s.apps_v1_pb2 import ReplicaSet
+from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 if TYPE_CHECKING:
-    from protos.k8s.core_v1_pb2 import Service
+    from knarr.protos.k8s.core_v1_pb2 import Service
 
 POLL_S, POLL_S_MAX = 0.05, 0.5
 SETTLE_S, STABLE_S = 5.0, 1.0

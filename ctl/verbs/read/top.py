@@ -5,21 +5,21 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
-from control.api.errors import Forbidden, NotFound
-from control.api.formats.quantity import ceil_value, milli
-from control.client import Client
-from ctl.client.command import all_namespaces, cluster_command
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import refuse_with
-from ctl.lib.printing.table import render
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
+from knarr.control.api.errors import Forbidden, NotFound
+from knarr.control.api.formats.quantity import ceil_value, milli
+from knarr.control.client import Client
+from knarr.ctl.client.command import all_namespaces, cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.lib.printing.table import render
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
 
 if TYPE_CHECKING:
-    from control.api.meta import ObjectT
-    from control.client.client import Page
+    from knarr.control.api.meta import ObjectT
+    from knarr.control.client.client import Page
 
 UNKNOWN = "<unknown>"
 

@@ -7,18 +7,18 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Any, Unpack
 
-from control.api.codec import to_json
-from control.api.formats import jsonpath
-from control.api.kind import Kind
-from control.client import Client, errors
-from control.commands.messages import format_name
-from ctl.client.command import all_namespaces, cluster_command
-from ctl.client.context import Context
-from ctl.client.objects.targets import Selection, Target, find_targets, selection
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.verbs.read.readiness import find_condition, is_stale, wait_until_ready
+from knarr.control.api.codec import to_json
+from knarr.control.api.formats import jsonpath
+from knarr.control.api.kind import Kind
+from knarr.control.client import Client, errors
+from knarr.control.commands.messages import format_name
+from knarr.ctl.client.command import all_namespaces, cluster_command
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.targets import Selection, Target, find_targets, selection
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.verbs.read.readiness import find_condition, is_stale, wait_until_ready
 
 FOREVER_S = 7 * 24 * 3600.0
 POLL_S = 0.2

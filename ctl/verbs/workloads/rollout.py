@@ -5,25 +5,25 @@ from contextlib import aclosing
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Unpack
 
-from control.api.codec import from_json, to_json
-from control.api.describers.workload import template
-from control.api.kind import Kind, label_of
-from control.api.kinds import by_name
-from control.client import Client, errors
-from control.commands.listing import list_all
-from control.commands.messages import format_name
-from ctl.client.command import cluster_command, dry_run, output, resolve_files
-from ctl.client.context import Context
-from ctl.client.objects.output import format_objects, parse_output
-from ctl.client.objects.pods import selector_text
-from ctl.client.objects.targets import Selection, find_targets, selection
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.lib.printing import tabwriter
-from ctl.verbs.common.bulk_write import write_each
-from ctl.verbs.common.rollout_status import REVISION, progress
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.describers.workload import template
+from knarr.control.api.kind import Kind, label_of
+from knarr.control.api.kinds import by_name
+from knarr.control.client import Client, errors
+from knarr.control.commands.listing import list_all
+from knarr.control.commands.messages import format_name
+from knarr.ctl.client.command import cluster_command, dry_run, output, resolve_files
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.output import format_objects, parse_output
+from knarr.ctl.client.objects.pods import selector_text
+from knarr.ctl.client.objects.targets import Selection, find_targets, selection
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.printing import tabwriter
+from knarr.ctl.verbs.common.bulk_write import write_each
+from knarr.ctl.verbs.common.rollout_status import REVISION, progress
+from knarr.protos.k8s import core_v1_pb2 as core
 
 CHANGE_CAUSE = "kubernetes.io/change-cause"
 RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
@@ -39,7 +39,7 @@ POD_TEMPLATE_HASH = "pod-template-hash"
 TEMPLATED = ("Deployment", "DaemonSet", "StatefulSet")
 
 if TYPE_CHECKING:
-    from protos.k8s import apps_v1_pb2 as apps
+    from knarr.protos.k8s import apps_v1_pb2 as apps
 
     Workload = apps.Deployment | apps.DaemonSet | apps.StatefulSet
     Revision = apps.ReplicaSet | apps.ControllerRevision

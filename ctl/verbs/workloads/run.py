@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from control.client import Client
-from ctl.client.command import dry_run, output, run_in_loop, save_config
-from ctl.client.context import Context
-from ctl.client.objects.generators import (
+from knarr.control.client import Client
+from knarr.ctl.client.command import dry_run, output, run_in_loop, save_config
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.generators import (
     check_name,
     container,
     parse_pair,
@@ -17,15 +17,15 @@ from ctl.client.objects.generators import (
     replication_controller,
     service,
 )
-from ctl.client.objects.manifests import apply_namespace
-from ctl.lib.errors import CtlError, Failure
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
-from ctl.verbs.common.local_patch import apply_patch
-from ctl.verbs.create.common import create_objects
+from knarr.ctl.client.objects.manifests import apply_namespace
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.verbs.common.local_patch import apply_patch
+from knarr.ctl.verbs.create.common import create_objects
 
 if TYPE_CHECKING:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def override_options(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -122,8 +122,8 @@ def run(
 async def _create_and_attach(client: Client, obj: core.Pod, stdin: bool, tty: bool, remove: bool, quiet: bool) -> None:
     import asyncio
 
-    from ctl.lib.console.streams import wait_until_running
-    from ctl.verbs.containers.attach_session import attach_or_print_log
+    from knarr.ctl.lib.console.streams import wait_until_running
+    from knarr.ctl.verbs.containers.attach_session import attach_or_print_log
 
     creation = asyncio.ensure_future(client.create(obj))
     try:

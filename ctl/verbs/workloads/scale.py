@@ -4,16 +4,16 @@ import time
 from collections.abc import Sequence
 from typing import Any, Unpack
 
-from control.api.kind import label_of
-from control.client import Client
-from ctl.client.command import cluster_command, dry_run, output
-from ctl.client.context import Context
-from ctl.client.objects.targets import Selection, Target, find_targets, selection
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.durations import parse_duration
-from ctl.lib.parsing.flags import expected_version
-from ctl.verbs.common.bulk_write import write_each
+from knarr.control.api.kind import label_of
+from knarr.control.client import Client
+from knarr.ctl.client.command import cluster_command, dry_run, output
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.targets import Selection, Target, find_targets, selection
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.parsing.flags import expected_version
+from knarr.ctl.verbs.common.bulk_write import write_each
 
 POLL_S = 0.2
 """The polling interval for ``--timeout``."""

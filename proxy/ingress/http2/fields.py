@@ -8,10 +8,10 @@ import re
 from collections.abc import Iterable
 from http import HTTPStatus
 
+from knarr.proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders
+from knarr.proxy.ingress.messages import Request, Response
 from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 from knarr.rpc.http2.headers import literal
-from proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders
-from proxy.ingress.messages import Request, Response
 
 Fields = tuple[tuple[bytes, bytes], ...]
 """Names in lower case, and values."""

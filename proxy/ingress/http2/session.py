@@ -7,14 +7,14 @@ can occupy is bounded: streams, headers, and the data that a stream may send bef
 import asyncio
 from typing import Any
 
+from knarr.proxy.ingress.http2.fields import Head, interpret
+from knarr.proxy.ingress.http2.streams import STREAM_WINDOW_BYTES, Stream
+from knarr.proxy.userspace.sockets import keep_alive
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.core import Events
 from knarr.rpc.http2.frames import ErrorCode, H2ConnectionError, H2StreamError
 from knarr.rpc.http2.headers import BlockReader
 from knarr.rpc.http2.writer import Writer
-from proxy.ingress.http2.fields import Head, interpret
-from proxy.ingress.http2.streams import STREAM_WINDOW_BYTES, Stream
-from proxy.userspace.sockets import keep_alive
 
 STREAMS_MAX = 128
 """Streams that a peer may have open at once."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from knarr.rpc.http2 import core, frames
 
 if TYPE_CHECKING:
-    from proxy.ingress.http2.fields import Head
+    from knarr.proxy.ingress.http2.fields import Head
 
 STREAM_WINDOW_BYTES = 256 << 10
 """The number of bytes that a peer may send on a stream before any are consumed."""

@@ -12,13 +12,13 @@ import pytest
 from support.reservations import free_port
 from support.waiting import until_async
 
-from control.api.codec import from_json
-from control.client import Client, errors
-from control.client.election import LEASE_S, RETRY_S
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.apps_v1_pb2 import Deployment
-from protos.k8s.coordination_v1_pb2 import Lease
-from protos.k8s.networking_v1_pb2 import IPAddress
+from knarr.control.api.codec import from_json
+from knarr.control.client import Client, errors
+from knarr.control.client.election import LEASE_S, RETRY_S
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.coordination_v1_pb2 import Lease
+from knarr.protos.k8s.networking_v1_pb2 import IPAddress
 
 
 class Planes:

@@ -28,16 +28,16 @@ from support.leftovers import pooled_sandboxes
 from support.reservations import NetworkNumber
 from support.waiting import TIMEOUT_FACTOR, until
 
-from cri_runtime.network.node import remove_bridge
-from cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX
-from cri_runtime.shim.supervisor import SPARE
-from cri_runtime.teardown import mounts_below
+from knarr.cri_runtime.network.node import remove_bridge
+from knarr.cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX
+from knarr.cri_runtime.shim.supervisor import SPARE
+from knarr.cri_runtime.teardown import mounts_below
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
-from protos.cri import runtime_pb2 as cri
-from protos.cri import runtime_pb2_grpc
-from protos.knarr import images_pb2, images_pb2_grpc
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2_grpc
+from knarr.protos.knarr import images_pb2, images_pb2_grpc
 
 IMAGE = "contract:1"
 PROGRAMS = (
@@ -91,7 +91,7 @@ def cgroup2() -> Path:
 
 
 class Runtime:
-    """A ``python -m cri_runtime`` daemon with private directories. All its processes run in a dedicated cgroup."""
+    """A daemon of knarr's runtime with private directories. All its processes run in a dedicated cgroup."""
 
     name = "knarr"
     pause = "pause"
@@ -114,7 +114,7 @@ class Runtime:
     def start(self) -> None:
         """Start the daemon and wait until it serves."""
         command = [
-            *(sys.executable, "-m", "cri_runtime", "--listen", self.listen, "--bridge", self.tag),
+            *(sys.executable, "-m", "knarr.cri_runtime", "--listen", self.listen, "--bridge", self.tag),
             *("--root", str(self.base / "root"), "--state", str(self.base / "state")),
             *("--pod-cidr", self.pod_cidr, "--cdi-spec-dirs", str(self.base / "cdi"), *self.flags),
         ]

@@ -171,8 +171,8 @@ def remove_pods(endpoint: str) -> None:
     """Stop and remove every pod of a runtime."""
     import grpc
 
-    from protos.cri import runtime_pb2 as pb
-    from protos.cri import runtime_pb2_grpc
+    from knarr.protos.cri import runtime_pb2 as pb
+    from knarr.protos.cri import runtime_pb2_grpc
 
     with grpc.insecure_channel(endpoint, options=[("grpc.default_authority", "localhost")]) as channel:
         runtime: Any = runtime_pb2_grpc.RuntimeServiceStub(channel)

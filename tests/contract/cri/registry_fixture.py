@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.registry.serve import running
+from knarr.cri_runtime.registry.serve import running
 
 OCI = "application/vnd.oci.image"
 

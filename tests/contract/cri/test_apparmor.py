@@ -10,7 +10,7 @@ import grpc
 import pytest
 from support.waiting import until
 
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 PROFILES = Path("/sys/kernel/security/apparmor/profiles")
 PARSER = shutil.which("apparmor_parser", path="/usr/local/sbin:/usr/sbin:/sbin")

@@ -17,8 +17,8 @@ import grpc
 import pytest
 from support.waiting import until
 
-from protos.cri import runtime_pb2 as cri
-from protos.cri import runtime_pb2_grpc
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2_grpc
 
 pytestmark = pytest.mark.root
 

@@ -7,7 +7,7 @@ import grpc
 import pytest
 from support.waiting import until
 
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 TOP = Path("/sys/fs/cgroup")
 MIB = 1 << 20

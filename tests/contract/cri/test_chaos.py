@@ -20,7 +20,7 @@ import pytest
 from support.leftovers import pooled_sandboxes
 from support.waiting import until
 
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 

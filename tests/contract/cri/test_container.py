@@ -8,7 +8,7 @@ import grpc
 import pytest
 from support.waiting import until
 
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = [pytest.mark.quick, pytest.mark.root]
 

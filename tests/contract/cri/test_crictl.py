@@ -22,13 +22,13 @@ from typing import Any
 import pytest
 from support.waiting import TIMEOUT_FACTOR, until
 
-from ctl.lib.errors import report
-from ctl.main import run
+from knarr.ctl.lib.errors import report
+from knarr.ctl.main import run
 
 pytestmark = pytest.mark.root
 CRICTL = os.environ.get("KNARR_CRICTL") or shutil.which("crictl")
 TRANSCRIPT = Path(__file__).with_name("crictl.txt")
-CLIENTS = {"ctl": [sys.executable, "-m", "ctl", "cri"], **({"crictl": [CRICTL]} if CRICTL else {})}
+CLIENTS = {"ctl": [sys.executable, "-m", "knarr.ctl", "cri"], **({"crictl": [CRICTL]} if CRICTL else {})}
 DAEMON_SPECIFIC_FIELDS = ("info", "config", "runtimeHandlers", "features", "psi")
 """Parts of documents that are the daemon's, or the machine's, business."""
 SERVER = (

@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 

@@ -14,7 +14,7 @@ import grpc
 import pytest
 from google.protobuf.json_format import MessageToDict
 
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = [pytest.mark.root, pytest.mark.xdist_group("cri-containerd")]
 

@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.cri import runtime_pb2 as cri
-from protos.cri import runtime_pb2_grpc
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2_grpc
 
 pytestmark = pytest.mark.root
 Push = Callable[..., str]

@@ -13,9 +13,9 @@ import grpc
 import pytest
 from support.waiting import until
 
-from protos.cri import nri_pb2 as nri
-from protos.cri import runtime_pb2 as cri
-from protos.cri import ttrpc_pb2 as ttrpc
+from knarr.protos.cri import nri_pb2 as nri
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import ttrpc_pb2 as ttrpc
 
 pytestmark = [pytest.mark.root, pytest.mark.xdist_group("cri-nri")]
 

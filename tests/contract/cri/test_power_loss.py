@@ -15,16 +15,16 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.cgroups import detect
-from cri_runtime.network import BridgeNetwork
-from cri_runtime.pod.containers import Containers
-from cri_runtime.pod.records import Records
-from cri_runtime.pod.recovery import recover
-from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.shim_client import Zygote
-from cri_runtime.pod.state import RuntimeState
-from cri_runtime.teardown import NoImages
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.network import BridgeNetwork
+from knarr.cri_runtime.pod.containers import Containers
+from knarr.cri_runtime.pod.records import Records
+from knarr.cri_runtime.pod.recovery import recover
+from knarr.cri_runtime.pod.sandboxes import Sandboxes
+from knarr.cri_runtime.pod.shim_client import Zygote
+from knarr.cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.teardown import NoImages
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 

@@ -14,7 +14,7 @@ import pytest
 from support.waiting import until
 
 from knarr.linux.libc import syscall
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 
@@ -152,7 +152,7 @@ def test_sigterm_exits_0_and_leaves_pods_running(own_runtime: Any) -> None:
 
 def test_a_second_daemon_on_the_same_root_is_refused(own_runtime: Any) -> None:
     command = [
-        *(sys.executable, "-m", "cri_runtime", "--root", str(own_runtime.base / "root")),
+        *(sys.executable, "-m", "knarr.cri_runtime", "--root", str(own_runtime.base / "root")),
         *("--state", str(own_runtime.base / "state2"), "--listen", f"unix://{own_runtime.base}/run/second.sock"),
     ]
     result = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)

@@ -14,8 +14,8 @@ import grpc
 import pytest
 from support.waiting import until
 
-from cri_runtime.pod.metrics import FILES_MAX
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod.metrics import FILES_MAX
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 

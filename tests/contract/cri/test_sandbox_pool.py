@@ -7,7 +7,7 @@ from typing import Any
 
 from support.waiting import until
 
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 AT_ONCE = 3
 

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 from support.waiting import until
 
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 
 
 def _teardown(runtime: Any) -> None:
     command = [
-        *(sys.executable, "-m", "cri_runtime", "--teardown", "--bridge", runtime.tag, "--listen", runtime.listen),
+        *(sys.executable, "-m", "knarr.cri_runtime", "--teardown", "--bridge", runtime.tag, "--listen", runtime.listen),
         *("--root", str(runtime.base / "root"), "--state", str(runtime.base / "state")),
         *("--pod-cidr", runtime.pod_cidr),
     ]

@@ -12,7 +12,7 @@ import pytest
 from support.waiting import until
 
 from knarr.containers import stop_plan
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 

@@ -8,9 +8,9 @@ import grpc
 import pytest
 from support.waiting import until
 
-from protos.cri import runtime_pb2 as cri
-from protos.cri import runtime_pb2_grpc
-from protos.knarr import images_pb2
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2_grpc
+from knarr.protos.knarr import images_pb2
 
 pytestmark = pytest.mark.root
 FIRST, COUNT = 200_000, 65_536

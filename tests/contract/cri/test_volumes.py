@@ -6,8 +6,8 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.cri import runtime_pb2 as cri
-from protos.knarr import images_pb2
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import images_pb2
 
 pytestmark = pytest.mark.root
 IMAGE = "contract:1"

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ctl.client.config import merge_config, render_config
-from ctl.lib.errors import CtlError
-from ctl.main import run
+from knarr.ctl.client.config import merge_config, render_config
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
 RENDERED = render_config("127.0.0.1:7443", Path("/pki/ca.crt"), Path("/pki/admin.crt"), Path("/pki/admin.key"))

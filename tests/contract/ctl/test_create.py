@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ctl.main import run
+from knarr.ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
 pytestmark = pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")

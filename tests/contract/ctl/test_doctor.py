@@ -29,7 +29,7 @@ def computer() -> Iterator[Computer]:
 def findings(computer: Computer, setup: str, prefix: str) -> dict[str, str]:
     """Return each check's findings as text, after root has run ``setup`` in a new mount namespace."""
     doctor = shlex.join(
-        [sys.executable, "-P", "-m", "ctl", "--state-dir", str(computer.home / "x"), "doctor", "-ojson"]
+        [sys.executable, "-P", "-m", "knarr.ctl", "--state-dir", str(computer.home / "x"), "doctor", "-ojson"]
     )
     enter_namespaces = ["nsenter", "-t", str(computer.pid), "-n", "-m", "unshare", "--mount", "sh", "-ec"]
     result = subprocess.run(

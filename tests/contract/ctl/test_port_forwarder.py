@@ -20,9 +20,9 @@ import pytest
 from support.rootless_host import ADDRESS, FAR, ROUTER, USER, Computer
 from support.waiting import until
 
-from cri_runtime.linux.namespace import setns
-from ctl.local.host.port_forwarder import start
-from ctl.local.host.port_forwarder.sockets import Listeners, NetworkNamespace
+from knarr.cri_runtime.linux.namespace import setns
+from knarr.ctl.local.host.port_forwarder import start
+from knarr.ctl.local.host.port_forwarder.sockets import Listeners, NetworkNamespace
 from knarr.linux.host_access import FORWARDED_HOST
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 
@@ -58,7 +58,7 @@ class Network:
         self.computer.run("nsenter", "-t", str(self.holder), "-U", "-n", "--preserve-credentials", "sh", "-ec", script)
 
     def forwarders(self) -> list[int]:
-        mark = f"ctl.outside\0{self.holder}\0".encode()
+        mark = f"knarr.ctl.outside\0{self.holder}\0".encode()
         return [int(proc_dir.name) for proc_dir in Path("/proc").glob("[0-9]*") if mark in read(proc_dir / "cmdline")]
 
     def listen(self, side: NetworkNamespace, protocol: int, address: str, port: int) -> socket.socket:

@@ -8,8 +8,8 @@ import subprocess
 
 import pytest
 
-from ctl.lib.parsing import cli, parser
-from ctl.main import ROOT
+from knarr.ctl.lib.parsing import cli, parser
+from knarr.ctl.main import ROOT
 
 LISTS = "list|map|filter|strings|stringArray|mount|network|ulimit|gpu-request|scale"
 """The types in docker's help of flags that accumulate."""

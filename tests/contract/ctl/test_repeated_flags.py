@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lib.parsing import cli, parser
-from ctl.main import ROOT
+from knarr.ctl.lib.parsing import cli, parser
+from knarr.ctl.main import ROOT
 
 KUBECTL = shutil.which("kubectl", path=Path(sys.executable).parent) or shutil.which("kubectl")
 

@@ -50,7 +50,7 @@ class Node:
         self._number = reservations.NetworkNumber()
         self.command = [
             *(("nsenter", f"--net={netns}") if netns else ()),
-            *(sys.executable, "-m", "cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
+            *(sys.executable, "-m", "knarr.cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
             *(f"--listen={self.endpoint}", f"--engine-dir={self.state_dir}", f"--bridge=ke{secrets.token_hex(3)}"),
             *(f"--pod-cidr=10.242.{self._number.value}.0/24", f"--cdi-spec-dirs={self.base}/cdi", *flags),
         ]
@@ -89,7 +89,7 @@ class Node:
     def engine_pids(self) -> list[int]:
         """The engine's process, if it runs."""
         children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split()
-        return [int(pid) for pid in children if b"cri_runtime.engine" in _command_of(int(pid))]
+        return [int(pid) for pid in children if b"knarr.cri_runtime.engine" in _command_of(int(pid))]
 
     def kill_engine(self) -> None:
         """Kill the engine. The next connection starts another."""
@@ -201,7 +201,9 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     directory, address = tmp_path_factory.mktemp("registry"), f"127.0.0.1:{reservations.free_port()}"
     (directory / "users").write_text("me:$2y$05$abcdefghijklmnopqrstuuDIEddBSuRWBBEY6g5zv60IAP5bSSfki\n")
     flags = [f"--root={directory}/root", f"--listen={address}", f"--users={directory}/users"]
-    with subprocess.Popen([sys.executable, "-m", "cri_runtime.registry", *flags], stderr=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        [sys.executable, "-m", "knarr.cri_runtime.registry", *flags], stderr=subprocess.PIPE
+    ) as process:
         assert process.stderr and any(b"serving" in line for line in process.stderr)
         threading.Thread(target=process.stderr.read, daemon=True).start()
         yield address

@@ -16,7 +16,7 @@ from typing import Any
 import docker
 import pytest
 
-from protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.buildkit import buildkit_pb2 as bk
 
 pytestmark = pytest.mark.usefixtures("remove_added_images")
 

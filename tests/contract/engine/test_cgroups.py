@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from cri_runtime.cgroups import detect
+from knarr.cri_runtime.cgroups import detect
 
 TOP = Path("/sys/fs/cgroup")
 IS_V2 = (TOP / "cgroup.subtree_control").exists()

@@ -115,7 +115,7 @@ def without_sample_tags_afterwards(shared_node):
 
 def set_up_project(node, client, base: Path, program: str, name: str) -> Shell:
     """Write a project's files and build its images. Skip the test if a program is missing."""
-    ctl = [sys.executable, "-m", "ctl", f"--runtime-endpoint={node.endpoint}", f"--state-dir={node.state_dir}"]
+    ctl = [sys.executable, "-m", "knarr.ctl", f"--runtime-endpoint={node.endpoint}", f"--state-dir={node.state_dir}"]
     shell = Shell(base, name, [*(ctl if program == "ctl" else ["docker"]), "compose"], node.host)
     if program == "docker" and shell.run("compose version").returncode:
         pytest.skip("needs docker compose; KNARR_TEST_PLUGINS names a directory with docker-compose")
@@ -186,7 +186,7 @@ def interrupt(node, request: bytes, command: list[str], number: int = signal.SIG
                     peers[source].sendall(data)
 
     path.parent.mkdir(parents=True, exist_ok=True)
-    ctl = [sys.executable, "-m", "ctl", f"--state-dir={path.parents[1]}"]
+    ctl = [sys.executable, "-m", "knarr.ctl", f"--state-dir={path.parents[1]}"]
     with socketserver.ThreadingUnixStreamServer(str(path), Relay) as relay:
         threading.Thread(target=relay.serve_forever, daemon=True).start()
         process = subprocess.Popen([*ctl, *command], stdin=subprocess.DEVNULL, **options)

@@ -115,7 +115,7 @@ def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes
 
         def ctl(*words: str) -> str:
             home = f"HOME={host.disk}"
-            return host.run("env", home, sys.executable, "-m", "ctl", f"--state-dir={host.disk}/state", *words)
+            return host.run("env", home, sys.executable, "-m", "knarr.ctl", f"--state-dir={host.disk}/state", *words)
 
         def has_written() -> bool:
             with suppress(AssertionError):  # the container has not started
@@ -174,6 +174,6 @@ def kill_one(host: Host, dice: random.Random) -> None:
     with host.client() as api:
         api.ping()  # returns once the engine serves
     time.sleep(dice.uniform(0, 0.6))
-    host.kill(victim := dice.choice(("cri_runtime.engine", "cri_runtime.engine", "cri_runtime")))
+    host.kill(victim := dice.choice(("knarr.cri_runtime.engine", "knarr.cri_runtime.engine", "cri_runtime")))
     if victim == "cri_runtime":
         host.start(with_registry=False)

@@ -27,8 +27,8 @@ from knarr.linux import resolver
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.netlink import NETLINK_NETFILTER
 from knarr.linux.netns import entered
-from protos.cri import runtime_pb2 as cri
-from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 
 MACHINE, WORLD = "198.51.100.1", "198.51.100.2"
 MACHINE6, WORLD6 = "2001:db8::1", "2001:db8::2"

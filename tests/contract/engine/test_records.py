@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from docker.errors import APIError
 
-from cri_runtime.engine.legacy_runtime import parse_layout
-from cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.legacy_runtime import parse_layout
+from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc.blocking_client import CallFailed
-from protos.cri import runtime_pb2 as cri
 
 COUNT = ["sh", "-c", "echo run >>/runs; wc -l </runs"]
 

@@ -20,12 +20,12 @@ import requests
 from support import reservations
 from support.waiting import until
 
-from cri_runtime.engine import arguments
-from ctl.local.host import docker_socket as dockers
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.pki import ensure_docker_pki, ensure_pki
-from ctl.local.state.settings import Settings
+from knarr.cri_runtime.engine import arguments
+from knarr.ctl.local.host import docker_socket as dockers
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.pki import ensure_docker_pki, ensure_pki
+from knarr.ctl.local.state.settings import Settings
 
 KILLS = 6
 SLEEP = ["sleep", "600"]

@@ -12,5 +12,5 @@ import pytest
 def assets(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Its path has a space. PATH has no kubectl, so ``ctl`` stands in for it."""
     variables = os.environ | {"XDG_CACHE_HOME": str(tmp_path_factory.mktemp("a cache")), "PATH": "/nonexistent"}
-    printed = subprocess.check_output([sys.executable, "-m", "ctl", "envtest"], env=variables, text=True)
+    printed = subprocess.check_output([sys.executable, "-m", "knarr.ctl", "envtest"], env=variables, text=True)
     return Path(printed.removesuffix("\n"))

@@ -21,7 +21,7 @@ import yaml
 from support.envtest import ControlPlane, write_certificate
 from support.waiting import until
 
-from control.api.patching.patch import merge
+from knarr.control.api.patching.patch import merge
 
 HERE = Path(__file__).parent
 DEFINITION, *SEQUENCES = yaml.safe_load((HERE / "admission.yaml").read_text())

@@ -13,11 +13,11 @@ import pytest
 from support.envtest import ControlPlane, write_certificate
 from support.waiting import until
 
-from control.envtest import flags
+from knarr.control.envtest import flags
 
 pytestmark = pytest.mark.quick
 
-CTL = (sys.executable, "-m", "ctl")
+CTL = (sys.executable, "-m", "knarr.ctl")
 DEFAULT = "/api/v1/namespaces/default"
 POD = {"containers": [{"name": "a", "image": "a:1"}]}
 REQUIRED = ("--etcd-servers=http://127.0.0.1:1", "--cert-dir=certs", "--client-ca-file=ca.crt")

@@ -10,8 +10,8 @@ import pytest
 from support.envtest import ControlPlane
 from support.waiting import until
 
-from control.apiserver.admission import plugins
-from control.envtest import flags, unimplemented
+from knarr.control.apiserver.admission import plugins
+from knarr.control.envtest import flags, unimplemented
 from knarr.linux.architecture import architecture
 
 pytestmark = pytest.mark.quick

@@ -86,7 +86,7 @@ def apply(plane: ControlPlane, path: str, obj: dict, manager: str = "owner") -> 
 def upgraded(assets: Path, tmp_path: Path) -> Iterator[ControlPlane]:
     """The current API server, on the store in which that of the release has applied the objects."""
     variables = {"PYTHONPATH": str(releases.unpack(releases.WITH_SNAPSHOTS, tmp_path)), "XDG_CACHE_HOME": str(tmp_path)}
-    argv = [sys.executable, "-m", "ctl", "envtest"]
+    argv = [sys.executable, "-m", "knarr.ctl", "envtest"]
     released = Path(subprocess.check_output(argv, env=os.environ | variables, cwd=tmp_path, text=True).strip())
     with ControlPlane(released, **variables) as old:
         for path, obj in OBJECTS.items():

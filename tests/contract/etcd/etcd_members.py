@@ -7,8 +7,8 @@ import grpc
 from support.preloaded import Program
 from support.waiting import until
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
 
 DEADLINE_S = 60
 """Generous: the machine may be busy."""

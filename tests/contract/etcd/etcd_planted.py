@@ -12,20 +12,20 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore import __main__, limits, state_machine
-from raftstore.command import Kind
-from raftstore.errors import EtcdError, LeaseNotFound
-from raftstore.identity import CLUSTER
-from raftstore.lease import Lessor
-from raftstore.leaseclock import LeaseClock
-from raftstore.member import Member
-from raftstore.mvcc import index
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.store import Store
-from raftstore.server.watch import WatchStream
-from raftstore.state_machine import StateMachine
-from raftstore.watch import Watcher, WatchHub
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore import __main__, limits, state_machine
+from knarr.raftstore.command import Kind
+from knarr.raftstore.errors import EtcdError, LeaseNotFound
+from knarr.raftstore.identity import CLUSTER
+from knarr.raftstore.lease import Lessor
+from knarr.raftstore.leaseclock import LeaseClock
+from knarr.raftstore.member import Member
+from knarr.raftstore.mvcc import index
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.store import Store
+from knarr.raftstore.server.watch import WatchStream
+from knarr.raftstore.state_machine import StateMachine
+from knarr.raftstore.watch import Watcher, WatchHub
 
 
 def drop_tombstones(revs: list[Any], at: int) -> int:

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from etcd_members import PATIENT
 
-from protos.etcd import auth_pb2, rpc_pb2_grpc
-from protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import auth_pb2, rpc_pb2_grpc
+from knarr.protos.etcd import rpc_pb2 as pb
 
 READ, WRITE, READWRITE = 0, 1, 2
 

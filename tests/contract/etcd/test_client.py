@@ -8,9 +8,9 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore.client import Client, compare_mod, errors, op_delete, op_put, op_range, prefix_end
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore.client import Client, compare_mod, errors, op_delete, op_put, op_range, prefix_end
 
 pytestmark = pytest.mark.quick
 

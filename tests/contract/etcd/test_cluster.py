@@ -16,12 +16,12 @@ import pytest
 from etcd_members import DEADLINE_S, Cluster, Process
 from support.waiting import until
 
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore.client import Client, errors
+from knarr.raftstore.errors import PeerURLExists, Unavailable
+from knarr.raftstore.peerclient import Members
 from knarr.rpc.serving import TLS
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore.client import Client, errors
-from raftstore.errors import PeerURLExists, Unavailable
-from raftstore.peerclient import Members
 
 MEMBERS_RPC = "/knarr.raft.v1.Raft/Members"
 

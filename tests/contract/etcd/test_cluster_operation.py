@@ -9,8 +9,8 @@ import pytest
 from etcd_members import Cluster, Process
 from support.waiting import until
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
 
 pytestmark = pytest.mark.timeout(180)
 

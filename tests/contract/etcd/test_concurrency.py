@@ -8,9 +8,9 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.etcd import election_pb2 as ep
-from protos.etcd import election_pb2_grpc, lock_pb2_grpc, rpc_pb2, rpc_pb2_grpc
-from protos.etcd import lock_pb2 as lp
+from knarr.protos.etcd import election_pb2 as ep
+from knarr.protos.etcd import election_pb2_grpc, lock_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from knarr.protos.etcd import lock_pb2 as lp
 
 
 class Stubs:

@@ -4,11 +4,13 @@ import subprocess
 import sys
 from typing import Any
 
-from raftstore.client import Client
+from knarr.raftstore.client import Client
 
 
 def ctl(*words: str) -> bytes:
-    return subprocess.run([sys.executable, "-m", "ctl", *words], capture_output=True, timeout=30, check=True).stdout
+    return subprocess.run(
+        [sys.executable, "-m", "knarr.ctl", *words], capture_output=True, timeout=30, check=True
+    ).stdout
 
 
 async def test_keys_and_values_are_printed_verbatim(start_knarr: Any) -> None:

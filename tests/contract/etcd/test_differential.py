@@ -14,8 +14,8 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
 
 # Each test continues from the state that the previous one left, so a seed repeats its requests only in a fixed order.
 pytestmark = [pytest.mark.random_order(disabled=True), pytest.mark.quick, pytest.mark.xdist_group("etcd-differential")]

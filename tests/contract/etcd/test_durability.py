@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.etcd import rpc_pb2, rpc_pb2_grpc
-from raftstore.client import Client, errors
+from knarr.protos.etcd import rpc_pb2, rpc_pb2_grpc
+from knarr.raftstore.client import Client, errors
 
 
 async def test_no_acknowledged_write_is_lost_by_kill_9(start_knarr: Any) -> None:

@@ -15,11 +15,11 @@ import pytest
 from support.clocks import stopped_clock
 from support.waiting import run_ready_tasks, until
 
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore.client import Client, errors
 from knarr.rpc.http2 import Server, frames
 from knarr.rpc.serving import open_channel
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore.client import Client, errors
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 

@@ -10,8 +10,8 @@ import grpc
 import pytest
 from etcd_members import PATIENT
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
 
 FRONT_ENDS = pytest.mark.parametrize("front_end", ["native", "grpcio"])
 

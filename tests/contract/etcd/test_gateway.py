@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftstore.server.gateway_paths import RPCS
+from knarr.raftstore.server.gateway_paths import RPCS
 
 
 def text(value: bytes) -> str:

@@ -8,8 +8,8 @@ import grpc
 import pytest
 from support.waiting import until
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
 
 
 def contents(address: str) -> dict[bytes, bytes]:

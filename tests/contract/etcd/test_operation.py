@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from support.reservations import free_port
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.client import Client, errors
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.client import Client, errors
 
 
 async def get(url: str) -> tuple[int, str]:
@@ -121,8 +121,8 @@ async def test_a_corrupt_alarm_stops_writes_and_not_reads(start_knarr: Any) -> N
 
 
 async def test_a_range_in_chunks_is_one_revision(start_knarr: Any) -> None:
+    from knarr.protos.etcd import rpc_pb2_grpc
     from knarr.rpc.serving import open_channel
-    from protos.etcd import rpc_pb2_grpc
 
     server = start_knarr()
     async with Client([server.url]) as client, open_channel(server.url) as channel:

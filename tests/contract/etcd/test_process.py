@@ -15,9 +15,9 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from support import preloaded
 
+from knarr.protos.etcd import rpc_pb2, rpc_pb2_grpc
+from knarr.raftstore.client import Client, errors
 from knarr.rpc.serving import TLS
-from protos.etcd import rpc_pb2, rpc_pb2_grpc
-from raftstore.client import Client, errors
 
 
 def startup_error(directory: Path, *flags: str) -> str:
@@ -111,7 +111,7 @@ def test_kubeadms_command_line_is_understood(authority: Any, start_port: Callabl
         "ETCD_DATA_DIR": "/dev/null",  # the command line wins
         "ETCD_VERSION": "3.6.0",  # some images set this variable, and it is not a setting
     }
-    with subprocess.Popen([sys.executable, "-m", "raftstore", *flags], env=environment) as process:
+    with subprocess.Popen([sys.executable, "-m", "knarr.raftstore", *flags], env=environment) as process:
         with grpc.secure_channel(client, files.channel_credentials()) as channel:
             members = rpc_pb2_grpc.ClusterStub(channel).MemberList(
                 rpc_pb2.MemberListRequest(), wait_for_ready=True, timeout=60

@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.etcd import auth_pb2, rpc_pb2, rpc_pb2_grpc
+from knarr.protos.etcd import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
 pytestmark = [pytest.mark.quick, pytest.mark.timeout(180)]
 

@@ -20,11 +20,11 @@ import pytest
 from etcd_members import Cluster, Process
 from support.waiting import until, until_async
 
-from protos.etcd import rpc_pb2, rpc_pb2_grpc
-from raftstore import snapshot
-from raftstore.client import Client, errors
-from raftstore.config import Config
-from raftstore.limits import WATCH_BATCH_REVISIONS, WATCH_OUTBOX_BYTES_MAX
+from knarr.protos.etcd import rpc_pb2, rpc_pb2_grpc
+from knarr.raftstore import snapshot
+from knarr.raftstore.client import Client, errors
+from knarr.raftstore.config import Config
+from knarr.raftstore.limits import WATCH_BATCH_REVISIONS, WATCH_OUTBOX_BYTES_MAX
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -10,10 +10,10 @@ import pytest
 from etcd_members import PATIENT
 from support import preloaded
 
-from raftstore import snapshot
-from raftstore.client import Client, errors
-from raftstore.config import Config
-from raftstore.errors import StorageError
+from knarr.raftstore import snapshot
+from knarr.raftstore.client import Client, errors
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import StorageError
 
 
 def ctl(*words: str) -> subprocess.CompletedProcess[str]:

@@ -8,10 +8,10 @@ from typing import Any
 import grpc
 import pytest
 
+from knarr.protos.etcd import election_pb2, election_pb2_grpc, lock_pb2, lock_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from knarr.raftstore.config import Config
+from knarr.raftstore.server.serve import serve
 from knarr.rpc import serving
-from protos.etcd import election_pb2, election_pb2_grpc, lock_pb2, lock_pb2_grpc, rpc_pb2, rpc_pb2_grpc
-from raftstore.config import Config
-from raftstore.server.serve import serve
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
 
 
 class Stream:

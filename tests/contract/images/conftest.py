@@ -15,11 +15,11 @@ import pytest
 from support import preloaded
 from support.reservations import free_port
 
-from cri_runtime.registry.serve import running as running_registry
-from cri_runtime.service.images import IMAGE_SERVICES, ImageSubsystem, add_image_services, open_images
+from knarr.cri_runtime.registry.serve import running as running_registry
+from knarr.cri_runtime.service.images import IMAGE_SERVICES, ImageSubsystem, add_image_services, open_images
+from knarr.protos.cri.runtime_pb2_grpc import ImageServiceStub
+from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 from knarr.rpc.serving import new_server, open_channel, running
-from protos.cri.runtime_pb2_grpc import ImageServiceStub
-from protos.knarr.images_pb2_grpc import ImagesStub
 
 
 @dataclass
@@ -112,7 +112,7 @@ def tool() -> Callable[..., Awaitable[Done]]:
 @pytest.fixture
 def build(runtime: Runtime, tmp_path: Path) -> Callable[..., Awaitable[str]]:
     """``await build(tag, dockerfile, {path: content})`` builds over the socket; returns the id."""
-    from protos.knarr import images_pb2 as pb
+    from knarr.protos.knarr import images_pb2 as pb
 
     async def call(tag: str, dockerfile: str, files: dict[str, bytes] | None = None) -> str:
         buffer = io.BytesIO()

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.context.packing import tar_directory
-from cri_runtime.build.execute import BuildRequest
-from cri_runtime.images.layers.export import export
-from ctl.projects.build.context import read_ignore
+from knarr.cri_runtime.build.context.packing import tar_directory
+from knarr.cri_runtime.build.execute import BuildRequest
+from knarr.cri_runtime.images.layers.export import export
+from knarr.ctl.projects.build.context import read_ignore
 
 pytestmark = pytest.mark.root
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.registry.garbage_collection import Policy
-from cri_runtime.registry.serve import Options, running
+from knarr.cri_runtime.registry.garbage_collection import Policy
+from knarr.cri_runtime.registry.serve import Options, running
 
 SUITE = os.environ.get("OCI_CONFORMANCE", "")
 

@@ -11,10 +11,10 @@ from typing import Any
 import grpc
 import pytest
 
-from cri_runtime.registry.serve import Options, running
-from cri_runtime.registry.users import crypt
-from protos.cri import runtime_pb2 as cri
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.registry.serve import Options, running
+from knarr.cri_runtime.registry.users import crypt
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import images_pb2 as pb
 
 pytestmark = pytest.mark.root
 Call = Callable[..., Awaitable[Any]]

@@ -22,7 +22,7 @@ def files_below(root: Path) -> set[Path]:
 
 async def run_and_interrupt(runtime: Any, reached: asyncio.Event, *words: str) -> int:
     """Run ``ctl image``, press Ctrl-C once ``reached`` is set, and return how it exited."""
-    command = [sys.executable, "-m", "ctl", "-r", runtime.endpoint, "image", *words]
+    command = [sys.executable, "-m", "knarr.ctl", "-r", runtime.endpoint, "image", *words]
     process = await asyncio.create_subprocess_exec(
         *command, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL
     )

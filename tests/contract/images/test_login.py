@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from ctl.client.images.client import images_at
-from ctl.client.images.client import pb as contract
+from knarr.ctl.client.images.client import images_at
+from knarr.ctl.client.images.client import pb as contract
+from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import run_blocking
-from protos.knarr import images_pb2 as pb
 
 pytestmark = pytest.mark.root
 Call = Callable[..., Awaitable[Any]]

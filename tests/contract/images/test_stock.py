@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.client.hosts import load_registries
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.registry.serve import Options
-from cri_runtime.registry.serve import running as mirroring
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.images.client.hosts import load_registries
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.registry.serve import Options
+from knarr.cri_runtime.registry.serve import running as mirroring
+from knarr.protos.knarr import images_pb2 as pb
 
 pytestmark = pytest.mark.root
 Call = Callable[..., Awaitable[Any]]

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from protos.knarr import images_pb2 as pb
+from knarr.protos.knarr import images_pb2 as pb
 
 pytestmark = pytest.mark.root
 Call = Callable[..., Awaitable[Any]]

@@ -27,15 +27,15 @@ from support.reservations import NetworkNumber, free_port
 from support.stores import store_command
 from support.waiting import until_async
 
-import control.controllers.main as controllers
-import control.kubelet.main as kubelet
-import control.scheduler.main as scheduler
-from control.apiserver.main import Options, serve_options
-from control.client import Client, errors
-from control.kubelet.cri import cgroups
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+import knarr.control.controllers.main as controllers
+import knarr.control.kubelet.main as kubelet
+import knarr.control.scheduler.main as scheduler
+from knarr.control.apiserver.main import Options, serve_options
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.cri import cgroups
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 IMAGE = "localhost/knarr-kubelet-test:1"
 CGROUP_ROOT = f"/knarr_test_{os.getpid()}"
@@ -173,7 +173,7 @@ def _containerd(work: Path, pod_cidr: str) -> RuntimeProcess:
 def _cri_runtime(work: Path, pod_cidr: str) -> RuntimeProcess:
     bridge = f"kt{os.getpid() % 100000}"
     command = [
-        sys.executable, "-m", "cri_runtime", "--root", str(work / "root"), "--state", str(work / "state"),
+        sys.executable, "-m", "knarr.cri_runtime", "--root", str(work / "root"), "--state", str(work / "state"),
         "--listen", f"unix://{work}/cri.sock", "--bridge", bridge, "--pod-cidr", pod_cidr,
         "--cdi-spec-dirs", str(work / "cdi"),
     ]  # fmt: skip
@@ -186,8 +186,8 @@ async def _load(runtime: RuntimeProcess, image: Path) -> None:
         result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
         assert result.returncode == 0, result.stderr
         return
+    from knarr.protos.knarr import images_pb2, images_pb2_grpc
     from knarr.rpc.serving import open_channel
-    from protos.knarr import images_pb2, images_pb2_grpc
 
     async with open_channel(runtime.endpoint) as channel:
         await images_pb2_grpc.ImagesStub(channel).Load(iter([images_pb2.Chunk(data=image.read_bytes())]))
@@ -403,7 +403,7 @@ async def _up(client: Client) -> bool:
 @pytest.fixture
 def manifest() -> Callable[..., core.Pod]:
     """A factory for single-container pods: ``manifest("name", command, **spec fields as JSON)``."""
-    from control.api.codec import from_json
+    from knarr.control.api.codec import from_json
 
     def make(name: str, command: list[str], container: dict[str, Any] | None = None, **spec: Any) -> core.Pod:
         main = {"name": "main", "image": IMAGE, "command": command, **(container or {})}

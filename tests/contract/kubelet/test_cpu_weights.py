@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from control.api.formats.quantity import milli
-from control.kubelet.cri import cgroups
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.formats.quantity import milli
+from knarr.control.kubelet.cri import cgroups
+from knarr.protos.k8s import core_v1_pb2 as core
 
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module")]
 

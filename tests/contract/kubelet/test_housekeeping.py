@@ -18,11 +18,11 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.kubelet.housekeeping import evictor, image_gc
+from knarr.control.api import meta
+from knarr.control.kubelet.housekeeping import evictor, image_gc
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import images_pb2, images_pb2_grpc, stream_pb2
 from knarr.rpc.serving import open_channel
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import images_pb2, images_pb2_grpc, stream_pb2
 
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
 

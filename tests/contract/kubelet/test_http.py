@@ -10,11 +10,11 @@ import grpc
 import pytest
 from support.kubelet_pods import FOREVER, Manifest, log_is, log_of, run_in
 
-from control.api.cluster import nodes
-from control.client import errors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
-from protos.knarr import stream_pb2
+from knarr.control.api.cluster import nodes
+from knarr.control.client import errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.metrics_v1beta1_pb2 import PodMetrics
+from knarr.protos.knarr import stream_pb2
 
 # One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from support.kubelet_pods import CALM, FOREVER, Manifest, log_is, log_of, pod_in_phase, run_in, waiting_pod
 
-from control.api.codec import from_json
-from control.api.pods.staticpods import MIRROR
-from control.client import errors
-from control.kubelet import worker
-from control.kubelet.cri import cgroups
-from control.kubelet.cri.pleg import Listener
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.control.api.pods.staticpods import MIRROR
+from knarr.control.client import errors
+from knarr.control.kubelet import worker
+from knarr.control.kubelet.cri import cgroups
+from knarr.control.kubelet.cri.pleg import Listener
+from knarr.protos.k8s import core_v1_pb2 as core
 
 # One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
 pytestmark = [
@@ -115,7 +115,7 @@ async def test_a_static_pod_runs_as_long_as_its_manifest_exists(
     plane: Any, manifest: Manifest, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     image = manifest("any", []).spec.containers[0].image
-    caplog.set_level("INFO", "control.kubelet.staticpods")
+    caplog.set_level("INFO", "knarr.control.kubelet.staticpods")
     file, name = tmp_path / "steady.yaml", "steady-test-node"
     file.write_text(STATIC.format(image=image, word="one"))
     (tmp_path / "broken.yaml").write_text("kind: Pod\napiVersion: v1\nmetadata: {name: broken}\nspec: {}\n")
@@ -353,7 +353,7 @@ async def test_a_users_pod_on_the_host_network_has_its_aliases_and_streams(plane
 
 
 async def runtime_name(plane: Any) -> str:
-    from control.kubelet.cri.runtime import Runtime
+    from knarr.control.kubelet.cri.runtime import Runtime
 
     runtime = Runtime(plane.runtime.endpoint)
     try:

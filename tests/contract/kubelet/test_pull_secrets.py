@@ -10,7 +10,7 @@ import pytest
 from support.kubelet_pods import FOREVER
 from support.reservations import free_port
 
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
 
@@ -23,7 +23,7 @@ def private_image(tmp_path, image_tar):
     address = f"127.0.0.1:{free_port()}"
     (tmp_path / "users").write_text("me:$2y$05$abcdefghijklmnopqrstuuDIEddBSuRWBBEY6g5zv60IAP5bSSfki\n")
     flags = [f"--root={tmp_path}/root", f"--listen={address}", f"--users={tmp_path}/users", "--log-level=error"]
-    with subprocess.Popen([sys.executable, "-m", "cri_runtime.registry", *flags]) as registry:
+    with subprocess.Popen([sys.executable, "-m", "knarr.cri_runtime.registry", *flags]) as registry:
         try:
             push = ["skopeo", "--insecure-policy", "copy", "-q", "--retry-times=6", f"--digestfile={tmp_path}/digest"]
             push += ["--dest-creds=me:pass:word", "--dest-tls-verify=false", f"docker-archive:{image_tar}"]

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from support.kubelet_pods import FOREVER, Manifest, is_alone, log_is, log_of
 
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 # One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]

@@ -24,13 +24,13 @@ from support.kubelet_pods import (
     waiting_pod,
 )
 
-from control.api.codec import from_json
-from control.kubelet.cri.runtime import Runtime
-from control.kubelet.storage.csi import plugins
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceSlice
-from protos.k8s.storage_v1_pb2 import CSIDriver, CSINode
+from knarr.control.api.codec import from_json
+from knarr.control.kubelet.cri.runtime import Runtime
+from knarr.control.kubelet.storage.csi import plugins
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceSlice
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSINode
 
 # One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]

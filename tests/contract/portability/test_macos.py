@@ -12,9 +12,9 @@ import pytest
 from support.envtest import ControlPlane
 from support.waiting import until
 
-from ctl.envtest.assets import write_assets
-from ctl.lib.errors import CtlError
-from ctl.verbs.containers.cp import unpack_files
+from knarr.ctl.envtest.assets import write_assets
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.containers.cp import unpack_files
 
 pytestmark = pytest.mark.quick
 
@@ -42,8 +42,8 @@ def python(*words: str, code: int = 0) -> str:
 def test_the_fixture_runs_a_deployment_and_its_snapshot_starts() -> None:
     Path("test_app.py").write_text(SUITE)
     python("-m", "pytest", "--disable-plugin-autoload", "-p", "knarr.pytest_plugin", "--knarr-no-containers")
-    command = [sys.executable, "-m", "ctl", "get", "deployments", "-A"]
-    assert "1/1" in python("-m", "ctl", "test-cluster", "--snapshot=saved", "--", *command)
+    command = [sys.executable, "-m", "knarr.ctl", "get", "deployments", "-A"]
+    assert "1/1" in python("-m", "knarr.ctl", "test-cluster", "--snapshot=saved", "--", *command)
 
 
 def test_envtest_serves_a_client_whose_embedded_key_does_not_stay_on_disk(
@@ -58,12 +58,14 @@ def test_envtest_serves_a_client_whose_embedded_key_does_not_stay_on_disk(
             "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
         }
         Path("config").write_text(json.dumps({**config, "current-context": "a"}))
-        assert python("-m", "ctl", "--kubeconfig=config", "get", "services", "-o", "name") == "service/kubernetes\n"
+        assert (
+            python("-m", "knarr.ctl", "--kubeconfig=config", "get", "services", "-o", "name") == "service/kubernetes\n"
+        )
     until(lambda: not [*tmp_path.glob("knarr-credentials-*")])
 
 
 def test_every_other_command_than_those_for_linux_loads() -> None:
-    python("-c", "from ctl.main import *; [help_of([name]) for name in ROOT.commands.keys() - LINUX_COMMANDS]")
+    python("-c", "from knarr.ctl.main import *; [help_of([name]) for name in ROOT.commands.keys() - LINUX_COMMANDS]")
 
 
 @pytest.mark.parametrize(

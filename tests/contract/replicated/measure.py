@@ -1,5 +1,5 @@
 # ruff: noqa: ASYNC230, PTH100, PTH123, RUF005, UP031 (it has to run on Python 3.7)
-"""Benchmarks raftos and ``raftstore.replicated`` with one program: ``PYTHON measure.py raftos|raftstore.replicated``.
+"""Benchmarks raftos and ``raftstore/replicated`` with one program: ``PYTHON measure.py raftos|raftstore.replicated``.
 
 Runs three nodes, each a process of the current interpreter. Prints writes per second with one writer and with sixteen,
 how many of sixteen concurrent writes got a response, and the acknowledged writes lost after SIGKILL of all nodes and a

@@ -18,7 +18,7 @@ import argparse
 import asyncio
 import random
 
-import raftstore.replicated as raftos
+import knarr.raftstore.replicated as raftos
 
 async def run(node_id):
     data_id = raftos.Replicated(name='data_id')

@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 import uvloop
 
-from cri_runtime.service.streaming import StreamingServer
+from knarr.cri_runtime.service.streaming import StreamingServer
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import aiohttp
 import pytest
 
-from cri_runtime.service.streaming import PENDING, StreamingServer, TooManyPending
+from knarr.cri_runtime.service.streaming import PENDING, StreamingServer, TooManyPending
 
 SPDY = {"Connection": "Upgrade", "Upgrade": "SPDY/3.1"}
 

@@ -20,8 +20,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from cri_runtime.service.streams.http import HEAD_BYTES, Request, parse_head, response
-from cri_runtime.service.streams.upgrade import Command, Connection, Forward
+from knarr.cri_runtime.service.streams.http import HEAD_BYTES, Request, parse_head, response
+from knarr.cri_runtime.service.streams.upgrade import Command, Connection, Forward
 
 pytestmark = pytest.mark.skipif(shutil.which("kubectl") is None, reason="kubectl is not installed")
 

@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from cri_runtime.service.streaming import StreamingServer
+from knarr.cri_runtime.service.streaming import StreamingServer
 
 V4 = "v4.channel.k8s.io"
 

@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from cri_runtime.service.streaming import StreamingServer, StreamRefused
+from knarr.cri_runtime.service.streaming import StreamingServer, StreamRefused
 
 V5, V4 = "v5.channel.k8s.io", "v4.channel.k8s.io"
 

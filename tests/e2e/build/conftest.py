@@ -10,16 +10,16 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.execute import Builder, BuildRequest
-from cri_runtime.build.pod_runner import PodRunner
-from cri_runtime.cgroups import detect
-from cri_runtime.images.host.pack import from_host
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
-from cri_runtime.pod.records import Records
-from cri_runtime.pod.shim_client import Zygote
-from cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.build.execute import Builder, BuildRequest
+from knarr.cri_runtime.build.pod_runner import PodRunner
+from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.images.host.pack import from_host
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.network.types import Attachment, PodIdentity, PortMapping
+from knarr.cri_runtime.pod.records import Records
+from knarr.cri_runtime.pod.shim_client import Zygote
+from knarr.cri_runtime.pod.state import RuntimeState
 
 PROGRAMS = ("sh", "rm", "mv", "mkdir", "ln", "touch", "chmod", "chown", "id", "cat", "ls", "sleep", "grep", "tr")
 Build = Callable[..., Awaitable[Image]]

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.host.pack import from_host
-from cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.images.host.pack import from_host
+from knarr.cri_runtime.pod.state import RuntimeState
 
 pytestmark = pytest.mark.root
 

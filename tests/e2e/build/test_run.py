@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.errors import StepFailed
-from cri_runtime.build.pod_runner import PodRunner
-from cri_runtime.cgroups import Limits
-from cri_runtime.images.errors import ImageInputError
-from cri_runtime.images.storage.image import Image
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.build.errors import StepFailed
+from knarr.cri_runtime.build.pod_runner import PodRunner
+from knarr.cri_runtime.cgroups import Limits
+from knarr.cri_runtime.images.errors import ImageInputError
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.pod.state import RuntimeState
 
 pytestmark = pytest.mark.root
 Build = Callable[..., Awaitable[Image]]

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import TypeVar
 
 import pytest
+from knarr.installation.shadowing import NAMES
 from support import preloaded
 
-from ctl.client.context import environment_for
-from ctl.lab import cluster as lab
-from knarr.installation.shadowing import NAMES
+from knarr.ctl.client.context import environment_for
+from knarr.ctl.lab import cluster as lab
 
 T = TypeVar("T")
 IMAGE = "python:host"
@@ -41,7 +41,7 @@ class Cluster(lab.Cluster):
     """Whether ``ctl`` is forked from a process that has already imported it, which saves half a second of CPU time."""
 
     def run(self, *words: str, stdin: str | None = None, timeout_s: float = 120) -> "subprocess.CompletedProcess[str]":
-        """See ``ctl.lab.cluster``."""
+        """See ``knarr.ctl.lab.cluster``."""
         if not self.preloads:
             return super().run(*words, stdin=stdin, timeout_s=timeout_s)
         environment = environment_for(self.state_dir) | {"KNARR_WARM": "no"}  # it would load the modules once more

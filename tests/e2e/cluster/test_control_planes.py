@@ -12,7 +12,7 @@ from support.machines import Machine, Machines
 from support.traffic import start_writing, stop_writing, stored
 from support.waiting import until
 
-from ctl.local.state.layout import STORE_CLIENT, Layout
+from knarr.ctl.local.state.layout import STORE_CLIENT, Layout
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(900)]
 

@@ -20,16 +20,16 @@ from support import preloaded
 from support.reservations import free_port
 from support.waiting import until
 
-from ctl.client.context import KUBECONFIG_VARIABLE
-from ctl.lab.cluster import Cluster
-from ctl.local.external_etcd.connection import health
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import ETCD, ETCD_CA
-from ctl.local.state.pki import ensure_pki
-from ctl.local.state.settings import Settings, read_settings
-from protos.cri import runtime_pb2 as cri
-from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
-from raftstore.client import Client
+from knarr.ctl.client.context import KUBECONFIG_VARIABLE
+from knarr.ctl.lab.cluster import Cluster
+from knarr.ctl.local.external_etcd.connection import health
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import ETCD, ETCD_CA
+from knarr.ctl.local.state.pki import ensure_pki
+from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceStub
+from knarr.raftstore.client import Client
 
 _spec = importlib.util.spec_from_file_location(
     "containerd_fixture", Path(__file__).parents[2] / "contract/cri/containerd_fixture.py"

@@ -23,10 +23,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from support.waiting import until
 
+from knarr.protos.k8s import core_v1_pb2
+from knarr.protos.knarr import stream_pb2
 from knarr.streams.spdy import handshake as spdy
 from knarr.streams.websocket import handshake as websocket
-from protos.k8s import core_v1_pb2
-from protos.knarr import stream_pb2
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
 pytestmark = pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")
@@ -753,7 +753,7 @@ def test_up_adds_a_kubeconfig_context_unless_disabled(
     name = f"knarr-{populated.state_dir.name}"
     assert f"already up ({populated.state_dir})" in output and f"(context {name} in {file})" in output
     environment = {name: value for name, value in os.environ.items() if name != "KNARR_STATE_DIR"}
-    for program in ([str(KUBECTL)], [sys.executable, "-m", "ctl"]):  # over HTTP, and over gRPC
+    for program in ([str(KUBECTL)], [sys.executable, "-m", "knarr.ctl"]):  # over HTTP, and over gRPC
         result = subprocess.run([*program, "get", "rc", "-o", "name"], env=environment, capture_output=True, text=True)
         assert result.stdout == "replicationcontroller/web\n", result.stderr
     assert populated.ctl("config", "current-context") == "knarr\n", "the state directory wins"

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 from support.waiting import until
 
-from ctl.lab.cluster import Cluster
-from protos.k8s import core_v1_pb2 as core
+from knarr.ctl.lab.cluster import Cluster
+from knarr.protos.k8s import core_v1_pb2 as core
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -16,9 +16,9 @@ from support import gateway_api
 from support.manual_pages import Shell, check_page
 from support.rootless_host import Computer
 
-from ctl.client.context import KUBECONFIG_VARIABLE
-from ctl.local.host.port_offset import free_offset, release_offset
-from ctl.local.state.layout import Layout
+from knarr.ctl.client.context import KUBECONFIG_VARIABLE
+from knarr.ctl.local.host.port_offset import free_offset, release_offset
+from knarr.ctl.local.state.layout import Layout
 
 pytestmark = pytest.mark.timeout(400)
 LEARN = Path(__file__).resolve().parents[3] / "docs" / "learn"

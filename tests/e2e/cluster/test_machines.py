@@ -14,7 +14,7 @@ from support.routing import certificate
 from support.waiting import until
 from support.web_pods import start_web
 
-from proxy.hosts.lan import owner_of
+from knarr.proxy.hosts.lan import owner_of
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(900)]
 
@@ -51,9 +51,9 @@ spec:
 HOLD = """
 import os, time
 from pathlib import Path
-from ctl.local.membership.upgrade_lock import upgrade_lock
-from ctl.local.state.layout import Layout
-from ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.cluster import LocalCluster
 layout = Layout(Path(os.environ["KNARR_STATE_DIR"]))
 with upgrade_lock(LocalCluster.load(layout)):
     print("held", flush=True)

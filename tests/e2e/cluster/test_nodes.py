@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from ctl.lab.cluster import Cluster
-from ctl.local.host import processes
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.local.state.settings import read_settings
+from knarr.ctl.lab.cluster import Cluster
+from knarr.ctl.local.host import processes
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.local.state.settings import read_settings
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "pytest"
 SERVE = "mkdir /www; echo %s >/www/index.html; httpd -p 127.0.0.1:%d -h /www; exec httpd -f -p %d -h /www"

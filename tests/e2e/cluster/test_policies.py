@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from support.waiting import until
 
-from ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings import read_settings
 
 NODES = 2
 SERVE = """
@@ -71,7 +71,7 @@ def policy(name: str, selects: str, **spec: Any) -> dict[str, Any]:
 
 def hold(cluster: Any, target: str) -> subprocess.Popen[str]:
     """Make the pod ``near`` send requests to ``target`` over one connection, until it breaks."""
-    argv = [sys.executable, "-m", "ctl", "exec", "near", "--", "python3", "-c", HOLD, target]
+    argv = [sys.executable, "-m", "knarr.ctl", "exec", "near", "--", "python3", "-c", HOLD, target]
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir)}
     return subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True)
 

@@ -14,9 +14,9 @@ from typing import Any
 import grpc
 import pytest
 
-from control.api.security.jointokens import TYPE as TOKEN_TYPE
-from ctl.local.state.layout import STORE_CLIENT
-from ctl.local.state.settings import read_settings
+from knarr.control.api.security.jointokens import TYPE as TOKEN_TYPE
+from knarr.ctl.local.state.layout import STORE_CLIENT
+from knarr.ctl.local.state.settings import read_settings
 from knarr.rpc.serving import TLS, open_channel
 
 REST = True

@@ -14,11 +14,11 @@ from support.programs import require, system_program
 from support.waiting import until
 from support.web_pods import start_web
 
-from control.api.serialization.encode import to_json
-from control.kubelet.storage.provisioner import volume_for
-from ctl.local.state.layout import Layout
-from protos.k8s.core_v1_pb2 import PersistentVolumeClaim
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.kubelet.storage.provisioner import volume_for
+from knarr.ctl.local.state.layout import Layout
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 NEEDS = ("kube-apiserver", "busybox", "curl", "etcd", "openssl")
 pytestmark = [pytest.mark.needs(*NEEDS), pytest.mark.timeout(400)]
@@ -153,7 +153,7 @@ def test_renewed_certificates_are_served_without_a_restart(plane) -> None:
     pid = layout.pid_file("apiserver").read_text()
     for name in ("apiserver", "controllers", "scheduler", "addons", "front-proxy-client", "apiserver-client"):
         layout.tls(name).cert.write_text("")
-    plane.run(sys.executable, "-m", "ctl.local.service", "renew", str(layout.state_dir))
+    plane.run(sys.executable, "-m", "knarr.ctl.local.service", "renew", str(layout.state_dir))
     plane.wait_for_status("addons", is_healthy=True)  # it compares each served certificate with its file
     # kube-apiserver closes its connections to kubelets when it first loads the new client certificate.
     page = ("exec", "daemonset/web", "--", "busybox", "cat", "/w/index.html")
@@ -183,7 +183,7 @@ def test_another_host_joins_restarts_and_leaves(plane, hosts) -> None:
 
 def test_the_last_release_refuses_the_state_the_backup_and_the_join(plane, hosts, tmp_path) -> None:
     def refusal(host: Machine, *words: str) -> str:
-        result = host.run("env", f"PYTHONPATH={release}", sys.executable, "-P", "-m", "ctl", *words, check=False)
+        result = host.run("env", f"PYTHONPATH={release}", sys.executable, "-P", "-m", "knarr.ctl", *words, check=False)
         assert result.returncode, result.stdout
         return result.stderr
 

@@ -18,12 +18,12 @@ import pytest
 from support import gateway_api
 from support.waiting import until
 
-from ctl.local.host import supervisor_client
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.metrics.dashboard import PANELS
-from ctl.supervisor.probe import LivenessProbe
-from ctl.supervisor.spec import ComponentSpec
+from knarr.ctl.local.host import supervisor_client
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.metrics.dashboard import PANELS
+from knarr.ctl.supervisor.probe import LivenessProbe
+from knarr.ctl.supervisor.spec import ComponentSpec
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 SERVER = "import http.server as h; h.ThreadingHTTPServer(('', 8000), h.SimpleHTTPRequestHandler).serve_forever()"
@@ -115,7 +115,7 @@ def test_exec_of_a_missing_program_fails_with_its_path(cluster: Any, web: str) -
 def test_the_output_of_a_pod_that_exited_before_the_attach_is_shown(cluster: Any) -> None:
     image = ["--image=python:host", "--image-pull-policy=Never"]
     command = ["--restart=Never", "--command", "--", "sh", "-c", "echo all; exit 3"]
-    argv = [sys.executable, "-m", "ctl", "run", "quick", "-i", "--rm", *image, *command]
+    argv = [sys.executable, "-m", "knarr.ctl", "run", "quick", "-i", "--rm", *image, *command]
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir)}
     node = cluster.get("nodes")["items"][0]["metadata"]["name"]
     cluster.ctl("cordon", node)  # the pod must not start until ctl is stopped, or ctl could attach in time
@@ -227,7 +227,7 @@ def test_undo_reverts_a_new_crd_with_its_objects(cluster: Any) -> None:
 
 def test_port_forward_reaches_the_pod(cluster: Any, web: str) -> None:
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir), "PYTHONUNBUFFERED": "1"}
-    argv = [sys.executable, "-m", "ctl", "port-forward", web, ":8000"]
+    argv = [sys.executable, "-m", "knarr.ctl", "port-forward", web, ":8000"]
     with subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True) as forward:
         try:
             assert forward.stdout is not None
@@ -260,7 +260,7 @@ def test_a_manifest_with_an_unknown_field_stores_nothing(cluster: Any) -> None:
 
 def test_watch_shows_changes_as_they_come(cluster: Any) -> None:
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir), "PYTHONUNBUFFERED": "1"}
-    argv = [sys.executable, "-m", "ctl", "get", "configmaps", "-w"]
+    argv = [sys.executable, "-m", "knarr.ctl", "get", "configmaps", "-w"]
     with subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True) as watch:
         assert watch.stdout is not None
         cluster.ctl("create", "configmap", "first", "--from-literal=a=b")

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from ctl.client import warm
-from ctl.local.host.processes import identify
+from knarr.ctl.client import warm
+from knarr.ctl.local.host.processes import identify
 
 REST = True
-CTL = [sys.executable, "-X", "importtime", "-m", "ctl"]
+CTL = [sys.executable, "-X", "importtime", "-m", "knarr.ctl"]
 MANIFEST = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {greeting: grüß}}"
 DRY_RUN = ("--dry-run=server", "-o", "jsonpath={.data}")
 
@@ -50,7 +50,7 @@ def run(cluster, *words, prefix=(), env=None, **options):
     command = [*prefix, *CTL, *words]
     done = subprocess.run(command, env=environment(cluster, **env or {}), capture_output=True, text=True, **options)
     errors = [line for line in done.stderr.splitlines() if not line.startswith("import time:")]
-    return "control.api" not in done.stderr, done.returncode, done.stdout, errors
+    return "knarr.control.api" not in done.stderr, done.returncode, done.stdout, errors
 
 
 LINES = [
@@ -197,7 +197,7 @@ def test_a_signal_to_the_client_ends_the_command(cluster, number, code):
         assert "Waiting" in client.stdout.readline()
         client.send_signal(number)
         _, errors = client.communicate(timeout=60)  # the pipes end only when the command's process has ended, too
-    assert client.returncode == code and "control.api" not in errors
+    assert client.returncode == code and "knarr.control.api" not in errors
 
 
 def test_modules_read_only_the_known_variables_when_they_are_loaded():
@@ -205,7 +205,7 @@ def test_modules_read_only_the_known_variables_when_they_are_loaded():
 import importlib, os
 names, get = set(), os._Environ.__getitem__
 os._Environ.__getitem__ = lambda self, name: (names.add(os.fsdecode(name)), get(self, name))[1]
-from ctl import warm
+from knarr.ctl import warm
 for module in warm.MODULES:
     importlib.import_module(module)
 print(*names)

@@ -13,7 +13,7 @@ import pytest
 from support.browser import PROGRAM, Browser
 from support.waiting import until_async
 
-from ctl.client.context import environment_for
+from knarr.ctl.client.context import environment_for
 
 pytestmark = [
     pytest.mark.long,

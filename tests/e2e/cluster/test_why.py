@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from support.broken_manifests import IMAGE, THINGS, WAIT, Broken
 
-from ctl.client.context import KUBECONFIG_VARIABLE
+from knarr.ctl.client.context import KUBECONFIG_VARIABLE
 
 pytestmark = [
     pytest.mark.long,

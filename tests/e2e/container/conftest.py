@@ -22,9 +22,9 @@ from support import preloaded, reservations
 from support.leftovers import pooled_sandboxes
 from support.waiting import until
 
-from cri_runtime.registry.users import crypt
-from ctl.lib.errors import report
-from ctl.main import run
+from knarr.cri_runtime.registry.users import crypt
+from knarr.ctl.lib.errors import report
+from knarr.ctl.main import run
 
 Done = subprocess.CompletedProcess[str]
 
@@ -50,7 +50,7 @@ class Node:
         self.endpoint = f"unix://{self.base}/c.sock"
         self.pod_cidr = f"10.{240 + number}.{self._number.value}.0/24"
         self._command = [
-            *(sys.executable, "-m", "cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
+            *(sys.executable, "-m", "knarr.cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
             *(f"--listen={self.endpoint}", f"--bridge=kn{secrets.token_hex(3)}", f"--pod-cidr={self.pod_cidr}"),
         ]
         self._log = (self.base / "log").open("ab")
@@ -181,7 +181,7 @@ def guarded_registry(tmp_path: Path) -> Iterator[str]:
 
 def _registry(root: Path, *flags: str) -> Iterator[str]:
     port = reservations.free_port()
-    command = [sys.executable, "-m", "cri_runtime.registry", "--root", str(root), "--listen", f"127.0.0.1:{port}"]
+    command = [sys.executable, "-m", "knarr.cri_runtime.registry", "--root", str(root), "--listen", f"127.0.0.1:{port}"]
     process = subprocess.Popen([*command, *flags], stderr=subprocess.DEVNULL)
     try:
         until(lambda: _connects(port))
@@ -202,7 +202,7 @@ class Terminal:
     def __init__(self, words: Sequence[str]) -> None:
         self._master, slave = pty.openpty()
         termios.tcsetwinsize(slave, (33, 111))
-        command = [sys.executable, "-m", "ctl", *words]
+        command = [sys.executable, "-m", "knarr.ctl", *words]
         self.process = subprocess.Popen(command, stdin=slave, stdout=slave, stderr=slave, start_new_session=True)
         os.close(slave)
         self.output = b""

@@ -51,7 +51,7 @@ def test_ctrl_c_leaves_the_store_as_it_was(node: Any, tmp_path: Path, moment: st
     node.ctl("image", "build", "-q", "-t", "kept", write(tmp_path / "a", "FROM busybox\nLABEL of=before\n"))
     before = node.ctl("image", "ls", "-q", "--no-trunc"), node.ctl("image", "inspect", "kept")
     context = write(tmp_path / "b", "FROM busybox\nRUN echo begun; busybox sleep 1000\n")
-    command = [sys.executable, "-m", "ctl", *node.flags, "image", "build", "-t", "kept", context]
+    command = [sys.executable, "-m", "knarr.ctl", *node.flags, "image", "build", "-t", "kept", context]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
     assert process.stdout is not None
     while not (line := process.stdout.readline()).startswith(moment):
@@ -69,7 +69,7 @@ def test_two_builds_of_one_tag_at_once(node: Any, tmp_path: Path) -> None:
     for number in range(2):
         text = f'FROM busybox\nCOPY a /a\nRUN busybox sleep 0.2; echo {number} >/n\nCMD ["busybox", "cat", "/n"]\n'
         context = write(tmp_path / str(number), text, a="same")
-        command = [sys.executable, "-m", "ctl", *node.flags, "image", "build", "-q", "-t", "twice", context]
+        command = [sys.executable, "-m", "knarr.ctl", *node.flags, "image", "build", "-q", "-t", "twice", context]
         processes.append(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
     for process in processes:
         output, _ = process.communicate(timeout=60)

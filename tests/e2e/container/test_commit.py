@@ -22,7 +22,7 @@ def test_commit_and_export_have_what_the_container_changed(node: Any) -> None:
     output = node.container("run", "--rm", "mine")
     assert output.startswith("1 new ") and "stays" in output and "gone" not in output and " in" not in output
     assert "why" in node.ctl("image", "history", "mine")
-    command = [sys.executable, "-m", "ctl", *node.flags, "container", "export", "second"]
+    command = [sys.executable, "-m", "knarr.ctl", *node.flags, "container", "export", "second"]
     packed = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
         names = archive.getnames()

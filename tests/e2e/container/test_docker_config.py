@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.engine import own_socket
+from knarr.cri_runtime.engine import own_socket
 
 BUSYBOX = ("busybox", "busybox")
 Configure = Callable[..., None]

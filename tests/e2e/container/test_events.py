@@ -11,7 +11,7 @@ from support.waiting import until
 
 def test_events_are_streamed(node: Any, tmp_path: Path) -> None:
     output_file = tmp_path / "events"
-    command = [sys.executable, "-m", "ctl", *node.flags, "container", "events", "--format", "json"]
+    command = [sys.executable, "-m", "knarr.ctl", *node.flags, "container", "events", "--format", "json"]
     with output_file.open("w") as file, subprocess.Popen(command, stdout=file) as watching:
         try:
             # The first containers may exit before the watch has started, or while it is starting.

@@ -91,7 +91,7 @@ def test_a_terminal_and_the_detach_keys(node: Any, terminal: Any) -> None:
 
 def test_signals_are_forwarded(node: Any) -> None:
     script = "trap 'echo got it; exit 5' TERM; echo ready; while :; do busybox sleep 0.05; done"
-    command = [sys.executable, "-m", "ctl", *node.flags, "container", "run", "--rm", *B, "sh", "-c", script]
+    command = [sys.executable, "-m", "knarr.ctl", *node.flags, "container", "run", "--rm", *B, "sh", "-c", script]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None and process.stdout.readline() == "ready\n"
     process.send_signal(signal.SIGTERM)
@@ -218,7 +218,7 @@ def test_cp_as_an_archive(node: Any, tmp_path: Path) -> None:
         member = tarfile.TarInfo("etc/app.conf")
         member.size = 2
         archive.addfile(member, io.BytesIO(b"hi"))
-    command = [sys.executable, "-m", "ctl", *node.flags, "container", "cp"]
+    command = [sys.executable, "-m", "knarr.ctl", *node.flags, "container", "cp"]
     subprocess.run([*command, "-", "box:/"], input=packed.getvalue(), check=True, timeout=30)
     result = subprocess.run([*command, "box:/etc/app.conf", "-"], capture_output=True, check=True, timeout=30)
     with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:

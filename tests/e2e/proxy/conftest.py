@@ -21,8 +21,8 @@ import yaml
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from support.pod_servers import VIP
 
+from knarr.protos.knarr import proxy_pb2, proxy_pb2_grpc
 from knarr.rpc.serving import open_channel
-from protos.knarr import proxy_pb2, proxy_pb2_grpc
 
 CLONE_NEWNET = 0x40000000
 PODS = "10.244.0.0/24"
@@ -152,14 +152,14 @@ async def pods(ns: Namespace) -> AsyncIterator[Callable[..., Awaitable[asyncio.S
 
 
 class ProxyProcess:
-    """``python -m proxy`` in a namespace: with ``--services FILE`` unless the flags name a ``--server``."""
+    """``python -m knarr.proxy`` in a namespace: with ``--services FILE`` unless the flags name a ``--server``."""
 
     def __init__(self, ns: Namespace, directory: Path, *flags: str) -> None:
         self.directory = directory
         self.file = directory / "services.yaml"
         self.window = f"unix://{directory}/proxy.sock"
         source = () if "--server" in flags else ("--services", str(self.file))
-        command = (sys.executable, "-m", "proxy", *source, "--listen", self.window, *flags)
+        command = (sys.executable, "-m", "knarr.proxy", *source, "--listen", self.window, *flags)
         self.log = (directory / "log").open("ab")
         self.process: subprocess.Popen[bytes] = ns.call(subprocess.Popen, command, stderr=self.log)
         self.channel = open_channel(self.window)

@@ -11,9 +11,9 @@ import pytest
 import uvloop
 from support.waiting import until
 
-from proxy.hosts.lan import LanAddresses, owner_of
-from proxy.hosts.nodes import is_local
-from proxy.hosts.routes import AnyIPRoutes, own_addresses
+from knarr.proxy.hosts.lan import LanAddresses, owner_of
+from knarr.proxy.hosts.nodes import is_local
+from knarr.proxy.hosts.routes import AnyIPRoutes, own_addresses
 
 pytestmark = pytest.mark.root
 

@@ -295,7 +295,7 @@ async def test_dead_data_plane_is_replaced(ns, pods, start_proxy, service, slice
 
     await pods("10.244.0.2", echo)
     proxy = await start_proxy(service(), slices("10.244.0.2"))
-    children = ns.run("pgrep", "-P", str(proxy.process.pid), "-f", "proxy.worker").split()
+    children = ns.run("pgrep", "-P", str(proxy.process.pid), "-f", "knarr.proxy.worker").split()
     os.kill(int(children[0]), signal.SIGKILL)
 
     async def responds():

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from control.api.networking.isolation import isolate
+from knarr.control.api.networking.isolation import isolate
 from knarr.linux.bridges import list_bridges
-from protos.k8s.core_v1_pb2 import Namespace as KubernetesNamespace
-from protos.k8s.core_v1_pb2 import Pod
-from protos.k8s.networking_v1_pb2 import NetworkPolicy
-from proxy.policy.packetfilter import PacketFilter
+from knarr.protos.k8s.core_v1_pb2 import Namespace as KubernetesNamespace
+from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
+from knarr.proxy.policy.packetfilter import PacketFilter
 
 pytestmark = pytest.mark.root
 

@@ -17,18 +17,18 @@ from support.reservations import free_port
 from support.stores import store_command
 from support.waiting import until_async
 
-from control.api.networking.ingress import CONTROLLER
-from control.client import Client, errors
-from protos.k8s.core_v1_pb2 import Event, Node, Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPolicy
-from proxy.hosts import arp, heartbeats
+from knarr.control.api.networking.ingress import CONTROLLER
+from knarr.control.client import Client, errors
+from knarr.protos.k8s.core_v1_pb2 import Event, Node, Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPolicy
+from knarr.proxy.hosts import arp, heartbeats
 
 pytestmark = pytest.mark.root
 
 
 class Apiserver:
-    """``python -m control apiserver`` with its store, on a unix socket."""
+    """``python -m knarr.control apiserver`` with its store, on a unix socket."""
 
     def __init__(self, directory):
         port = free_port()
@@ -37,7 +37,7 @@ class Apiserver:
         self._log = (directory / "control-plane.log").open("ab")
         command = store_command(directory / "store", port, free_port())
         self._store = subprocess.Popen(command, stdout=self._log, stderr=self._log)
-        self._command = [sys.executable, "-m", "control", "apiserver", "--store-endpoints", client]
+        self._command = [sys.executable, "-m", "knarr.control", "apiserver", "--store-endpoints", client]
         self._command += ["--listen", f"127.0.0.1:{free_port()}", "--insecure-listen", self.address]
         self.start()
 

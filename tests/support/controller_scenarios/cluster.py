@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from typing import Any
 
-from control.api.kinds import by_name
+from knarr.control.api.kinds import by_name
 from support.envtest import ControlPlane
 
 Json = dict[str, Any]

@@ -20,7 +20,7 @@ GRACE_S = 36000
 def knarr_cluster(assets: Path) -> Iterator[Cluster]:
     """``assets`` is the directory that ``ctl envtest`` prints."""
     commands = [
-        [sys.executable, "-m", "control", *words, f"--listen=127.0.0.1:{free_port()}"]
+        [sys.executable, "-m", "knarr.control", *words, f"--listen=127.0.0.1:{free_port()}"]
         for words in (["scheduler"], ["controllers", f"--node-monitor-grace-period={GRACE_S}"])
     ]
     with ControlPlane(assets, KNARR_ENVTEST_CONTROLLERS="namespace,resourcequota") as plane:

@@ -20,10 +20,10 @@ from cryptography.x509.oid import NameOID
 from support.reservations import free_port, reserve_port
 from support.stores import store_command
 
-from control.apiserver.main import Options, serve_options
-from control.client import Client
+from knarr.control.apiserver.main import Options, serve_options
+from knarr.control.client import Client
+from knarr.raftstore.client import Client as Etcd
 from knarr.rpc.serving import TLS
-from raftstore.client import Client as Etcd
 
 
 @pytest.fixture(scope="session")

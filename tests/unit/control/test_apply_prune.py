@@ -2,11 +2,11 @@
 
 import pytest
 
-from control.commands.apply import LAST_APPLIED
-from ctl.lib.errors import CtlError
-from ctl.verbs.common.prune import Deletion, prune_objects
-from protos.k8s.core_v1_pb2 import ConfigMap, Pod, Secret
-from protos.k8s.rbac_v1_pb2 import ClusterRole
+from knarr.control.commands.apply import LAST_APPLIED
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.common.prune import Deletion, prune_objects
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Pod, Secret
+from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole
 
 
 async def test_only_applied_objects_of_the_selection_are_pruned(client):

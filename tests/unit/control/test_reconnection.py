@@ -2,11 +2,11 @@
 
 import pytest
 
-from control.api import errors
-from control.apiserver.kubelets import GrpcKubelet
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
+from knarr.control.api import errors
+from knarr.control.apiserver.kubelets import GrpcKubelet
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
+from knarr.protos.knarr.stream_pb2 import LogRequest
 from knarr.rpc import serving
-from protos.knarr.stream_pb2 import LogRequest
 
 
 @pytest.fixture

@@ -3,11 +3,11 @@
 import pytest
 import yaml
 
-from control.api.errors import NotFound
-from control.client import Client
-from ctl.local.membership.registry_hosting import publish
-from ctl.local.state.settings import Settings
-from protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.control.api.errors import NotFound
+from knarr.control.client import Client
+from knarr.ctl.local.membership.registry_hosting import publish
+from knarr.ctl.local.state.settings import Settings
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 NAME, NAMESPACE, KEY = "local-registry-hosting", "kube-public", "localRegistryHosting.v1"
 

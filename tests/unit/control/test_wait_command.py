@@ -2,9 +2,9 @@
 
 import asyncio
 
-from control.api.kinds import by_name
-from ctl.verbs.read.wait import until
-from protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.control.api.kinds import by_name
+from knarr.ctl.verbs.read.wait import until
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 
 async def test_a_wait_outlasts_changes_that_do_not_meet_its_goal(client):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.daemon import check_socket_directory
+from knarr.cri_runtime.daemon import check_socket_directory
 
 OWN_UID = os.geteuid()
 

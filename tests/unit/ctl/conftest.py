@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_yaml_documents
+from knarr.control.api.codec import from_yaml_documents
 
 NOW_S = 1_700_000_000.0
 """The instant at which tables are printed: 2023-11-14T22:13:20Z."""

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from control.api.cluster.apiservers import LAN
-from control.kubelet.node.apiservers import move
-from ctl.local.host import readiness
-from ctl.local.state.addresses import range_error
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.resolution import resolve_settings
-from ctl.local.state.settings import Settings, write_settings
-from ctl.supervisor.address_watcher import RETRY_S_MIN, AddressWatcher
+from knarr.control.api.cluster.apiservers import LAN
+from knarr.control.kubelet.node.apiservers import move
+from knarr.ctl.local.host import readiness
+from knarr.ctl.local.state.addresses import range_error
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.supervisor.address_watcher import RETRY_S_MIN, AddressWatcher
 
 LOST, NEXT, OTHER = "203.0.113.5", "203.0.113.6", "198.51.100.15"
 CONTROL_PLANE = Settings("a", LOST, card="lo", rest=True, members=f"a=https://{LOST}:2380,b=https://{LOST}0:2380")
@@ -43,9 +43,10 @@ def test_a_range_for_load_balancers_is_a_free_part_of_a_network(lan: str, why: s
 def store_cluster(directory: Path, settings: Settings, monkeypatch: pytest.MonkeyPatch, **interfaces: str) -> Layout:
     """Store a cluster on a host with these interfaces, whose default route has the source address OTHER."""
     monkeypatch.setattr(
-        "ctl.local.state.resolution.interfaces", lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in interfaces.items()}
+        "knarr.ctl.local.state.resolution.interfaces",
+        lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in interfaces.items()},
     )
-    monkeypatch.setattr("ctl.local.state.resolution.source_for", lambda host: OTHER)
+    monkeypatch.setattr("knarr.ctl.local.state.resolution.source_for", lambda host: OTHER)
     write_settings(layout := Layout(directory), settings)
     return layout
 

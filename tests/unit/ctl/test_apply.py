@@ -5,17 +5,17 @@ from typing import Any
 
 import pytest
 
-from control.api.errors import BadRequest
-from control.api.kinds import by_message
-from control.api.serialization.documents import Manifest, parse_manifests
-from control.apiserver.objects.patching import apply_patch
-from control.commands.apply import LAST_APPLIED, create_patch, set_last_applied
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.parser import read
-from ctl.main import ROOT, run
-from ctl.verbs.fastpath.client import uses_only
+from knarr.control.api.errors import BadRequest
+from knarr.control.api.kinds import by_message
+from knarr.control.api.serialization.documents import Manifest, parse_manifests
+from knarr.control.apiserver.objects.patching import apply_patch
+from knarr.control.commands.apply import LAST_APPLIED, create_patch, set_last_applied
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.parser import read
+from knarr.ctl.main import ROOT, run
+from knarr.ctl.verbs.fastpath.client import uses_only
 
 
 def manifest_of(kind: str, spec: str, version: str = "v1") -> Manifest:

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from control.client import errors
-from ctl.lib.errors import CtlError
-from ctl.verbs.containers import attach_session
+from knarr.control.client import errors
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.containers import attach_session
 
 
 class Server:

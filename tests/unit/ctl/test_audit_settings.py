@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import apiserver
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.options import policy_text
-from ctl.local.state.resolution import resolve_settings
-from ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import apiserver
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.options import policy_text
+from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.state.settings import Settings, write_settings
 
 
 @pytest.mark.parametrize(("text", "message"), [(None, "cannot read"), ("", "empty"), ("a: [", "not a valid audit")])

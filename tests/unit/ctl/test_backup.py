@@ -14,20 +14,20 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_envelope, from_json, to_envelope
-from control.kubelet.storage.provisioner import volume_for
-from ctl.local.backup import archive as backup
-from ctl.local.backup.archive import FORMAT, settings_of, unpack
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.nodes import nodes
-from ctl.local.state.pki import ensure_pki
-from ctl.local.state.settings import Settings, own_address, write_settings
-from ctl.local.state.staging import staged
-from protos.k8s.storage_v1_pb2 import StorageClass
-from raftstore import snapshot
+from knarr.control.api.codec import from_envelope, from_json, to_envelope
+from knarr.control.kubelet.storage.provisioner import volume_for
+from knarr.ctl.local.backup import archive as backup
+from knarr.ctl.local.backup.archive import FORMAT, settings_of, unpack
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.pki import ensure_pki
+from knarr.ctl.local.state.settings import Settings, own_address, write_settings
+from knarr.ctl.local.state.staging import staged
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.raftstore import snapshot
 
 METADATA = {
     "format": FORMAT,

@@ -12,14 +12,14 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from control.api.security.ca_certificates import covers
-from ctl.local.host.certificates import overdue_files, served_problem
-from ctl.local.membership.worker_certificates import renew_worker
-from ctl.local.state import pki
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import SERVING, apiserver
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
+from knarr.control.api.security.ca_certificates import covers
+from knarr.ctl.local.host.certificates import overdue_files, served_problem
+from knarr.ctl.local.membership.worker_certificates import renew_worker
+from knarr.ctl.local.state import pki
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import SERVING, apiserver
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
 
 SETTINGS = Settings("a", "127.0.0.1")
 

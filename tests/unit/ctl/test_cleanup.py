@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 from pyroute2 import IPRoute
 
-from ctl.admin.down import purge_state
-from ctl.local.host import cleanup
-from ctl.local.state import reservations
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import kubelet
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.admin.down import purge_state
+from knarr.ctl.local.host import cleanup
+from knarr.ctl.local.state import reservations
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import kubelet
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.settings import Settings, write_settings
 
 pytestmark = [
     pytest.mark.root,
@@ -95,12 +95,12 @@ def test_the_cgroups_of_pods_are_removed_and_another_clusters_stay(tmp_path: Pat
 READ_MOUNTS = """
 import os, sys
 from pathlib import Path
-from control.kubelet.cri.cgroups import hierarchies
-from cri_runtime import teardown
-from cri_runtime.cgroups import detect
-from ctl.local.doctor.facts import Facts
-from ctl.local.host import cleanup
-from ctl.local.state.layout import Layout
+from knarr.control.kubelet.cri.cgroups import hierarchies
+from knarr.cri_runtime import teardown
+from knarr.cri_runtime.cgroups import detect
+from knarr.ctl.local.doctor.facts import Facts
+from knarr.ctl.local.host import cleanup
+from knarr.ctl.local.state.layout import Layout
 
 here = Path(sys.argv[1])
 detect()

@@ -12,17 +12,17 @@ from typing import NamedTuple
 
 import pytest
 
-from control.api import errors
-from ctl.client.context import Context
-from ctl.lib.errors import explain, report, unreachable
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.cli import Command
-from ctl.lib.sudo import with_sudo
-from ctl.local.state.errors import NotRoot
-from ctl.main import ROOT, run
-from ctl.verbs.version import document
+from knarr.control.api import errors
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import explain, report, unreachable
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.cli import Command
+from knarr.ctl.lib.sudo import with_sudo
+from knarr.ctl.local.state.errors import NotRoot
+from knarr.ctl.main import ROOT, run
+from knarr.ctl.verbs.version import document
 from knarr.installation import shadowing
-from protos.knarr.cluster_pb2 import VersionResponse
+from knarr.protos.knarr.cluster_pb2 import VersionResponse
 
 
 class Outcome(NamedTuple):
@@ -53,7 +53,7 @@ def ctl(capfd: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.M
 
 def test_help_lists_every_command_without_importing_one(tmp_path: Path) -> None:
     script = (
-        "import sys; from ctl.main import run\n"
+        "import sys; from knarr.ctl.main import run\n"
         "run(['--help'])\n"
         "print([m for m in ('grpc', 'yaml', 'google.protobuf', 'pyroute2', 'cryptography') if m in sys.modules])"
     )
@@ -66,7 +66,7 @@ def test_help_lists_every_command_without_importing_one(tmp_path: Path) -> None:
 def test_output_that_cannot_be_written_is_an_error() -> None:
     with Path("/dev/full").open("w") as full:
         result = subprocess.run(
-            [sys.executable, "-m", "ctl", "--help"], stdout=full, stderr=subprocess.PIPE, check=False
+            [sys.executable, "-m", "knarr.ctl", "--help"], stdout=full, stderr=subprocess.PIPE, check=False
         )
     assert (result.returncode, result.stderr) == (1, b"error: [Errno 28] No space left on device\n")
 
@@ -80,7 +80,7 @@ def test_an_unknown_command_may_be_a_plugin(tmp_path: Path) -> None:
     environment = {key: value for key, value in os.environ.items() if key != "KUBECONFIG"} | variables
 
     def outcome(*args: str) -> tuple[int, str]:
-        command = [sys.executable, "-m", "ctl", *args]
+        command = [sys.executable, "-m", "knarr.ctl", *args]
         result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         return result.returncode, result.stdout
 
@@ -384,7 +384,7 @@ def test_the_runtime_is_started_only_if_its_socket_has_no_listener(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.delenv("CONTAINER_RUNTIME_ENDPOINT", raising=False)
-    monkeypatch.setattr("ctl.local.host.runtime.ensure_runtime", lambda layout: "started")
+    monkeypatch.setattr("knarr.ctl.local.host.runtime.ensure_runtime", lambda layout: "started")
     context = Context(state_dir=tmp_path)
     assert context.ensure_runtime() == "started"
     (tmp_path / "run").mkdir()

@@ -1,7 +1,7 @@
 """Groups name their commands as ``module:name``, which mypy cannot follow."""
 
-from ctl.lib.parsing.cli import Command, Group
-from ctl.main import ROOT
+from knarr.ctl.lib.parsing.cli import Command, Group
+from knarr.ctl.main import ROOT
 
 
 def misplaced(group):
@@ -18,5 +18,5 @@ def test_each_location_is_the_command_of_that_name():
 
 
 def test_a_location_of_another_command_is_reported():
-    commands = {"cordon": "ctl.verbs.nodes.cordon:uncordon", "run": "ctl.main:run"}
+    commands = {"cordon": "knarr.ctl.verbs.nodes.cordon:uncordon", "run": "knarr.ctl.main:run"}
     assert dict(misplaced(Group("", commands))) == commands

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from ctl.client.config import render_config
-from ctl.complete import render
-from ctl.completion.cursor import LAZY_COMMANDS, Cursor, locate_cursor, split
-from ctl.lib.parsing.cli import Group, load
-from ctl.lib.parsing.completion_scripts import SCRIPTS
-from ctl.main import FLAGS, ROOT, run
+from knarr.ctl.client.config import render_config
+from knarr.ctl.complete import render
+from knarr.ctl.completion.cursor import LAZY_COMMANDS, Cursor, locate_cursor, split
+from knarr.ctl.lib.parsing.cli import Group, load
+from knarr.ctl.lib.parsing.completion_scripts import SCRIPTS
+from knarr.ctl.main import FLAGS, ROOT, run
 
 BREAKS = " \t\n\"'><=;|&(:"
 """The default word break characters of bash."""

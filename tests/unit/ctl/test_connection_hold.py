@@ -7,8 +7,8 @@ import pytest
 from support.forked import in_child
 from support.waiting import until
 
-from ctl.local.host.connection_hold import hold_connections
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.host.connection_hold import hold_connections
+from knarr.ctl.local.state.settings import Settings
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.libc import libc
 

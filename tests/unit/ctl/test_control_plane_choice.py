@@ -5,16 +5,16 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lib.errors import CtlError
-from ctl.local.host.supervisor_client import part_of
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import apiserver
-from ctl.local.state.layout import Layout
-from ctl.local.state.options import program_flag, switches
-from ctl.local.state.settings import Settings, read_settings, write_settings
-from ctl.local.upstream.binaries import PROGRAMS
-from ctl.local.upstream.choice import ARGS, SWITCHES, choose, saved_on_success
-from ctl.local.upstream.feature_gates import gate_warnings
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.supervisor_client import part_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import apiserver
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.options import program_flag, switches
+from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.ctl.local.upstream.binaries import PROGRAMS
+from knarr.ctl.local.upstream.choice import ARGS, SWITCHES, choose, saved_on_success
+from knarr.ctl.local.upstream.feature_gates import gate_warnings
 
 OWN = Settings("vm", "192.0.2.2", rest=True)
 

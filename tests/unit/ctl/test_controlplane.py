@@ -7,20 +7,20 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from control.api.security import jointokens
-from ctl.local.membership import join_bundle
-from ctl.local.membership.cluster_info import read_shared, write_shared
-from ctl.local.membership.controlplane import fault_tolerance, removal_blocker, settings_of
-from ctl.local.membership.members import api_servers, format_members
-from ctl.local.state import components
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
-from ctl.local.state.pki import ensure_pki
-from ctl.local.state.settings import Settings
-from protos.etcd.rpc_pb2 import Member
-from protos.k8s import core_v1_pb2 as core
-from raftstore.peerclient import Report
+from knarr.control.api.security import jointokens
+from knarr.ctl.local.membership import join_bundle
+from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
+from knarr.ctl.local.membership.controlplane import fault_tolerance, removal_blocker, settings_of
+from knarr.ctl.local.membership.members import api_servers, format_members
+from knarr.ctl.local.state import components
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.pki import ensure_pki
+from knarr.ctl.local.state.settings import Settings
+from knarr.protos.etcd.rpc_pb2 import Member
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.raftstore.peerclient import Report
 
 FIRST = Settings("a", "192.0.2.1", rest=True, tokens=True, members="a=https://192.0.2.1:2380")
 BUNDLE = join_bundle.JoinBundle(

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from ctl.demo import leaks
-from ctl.demo.leaks import HostSnapshot, Markers, find_leaks
-from ctl.demo.runner import StepFailed, expect
-from ctl.demo.terminal import TerminalSession
-from ctl.demo.traffic import Traffic, http_get
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
+from knarr.ctl.demo import leaks
+from knarr.ctl.demo.leaks import HostSnapshot, Markers, find_leaks
+from knarr.ctl.demo.runner import StepFailed, expect
+from knarr.ctl.demo.terminal import TerminalSession
+from knarr.ctl.demo.traffic import Traffic, http_get
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
 
 LAYOUT = Layout(Path("/tmp/state"))
 
@@ -41,7 +41,7 @@ def test_an_unchanged_host_has_no_leaks(marks: Markers) -> None:
 @pytest.mark.parametrize(
     "thing",
     [
-        ("process", "7 (since tick 9) python3: python3 -m cri_runtime --root=/tmp/state/cri"),
+        ("process", "7 (since tick 9) python3: python3 -m knarr.cri_runtime --root=/tmp/state/cri"),
         ("process", "7 (since tick 9) pod:0123456789a: python3 shim 0::/"),
         ("process", "7 (since tick 9) python3: python3 /app.py 0::/kubepods/besteffort/poda-pods-uid/c"),
         ("mount", "/tmp/state/run/cri/pods/x/shm (tmpfs, mount 99)"),
@@ -64,9 +64,12 @@ def test_a_resource_with_a_marker_of_the_cluster_is_a_leak(marks: Markers, thing
     [
         ("process", "9 (since tick 9) bash: bash 0::/user.slice"),
         ("network namespace", "net:[4026]"),
-        ("process", "9 (since tick 9) python3: python3 -m cri_runtime --root=/tmp/state-2/cri"),
-        ("process", "9 (since tick 9) python3: python3 -m cri_runtime --root=/var/tmp/state/cri"),
-        ("process", "9 (since tick 9) python3: python3 -m cri_runtime --bridge knarr3 --pod-cidr 10.247.0.0/24 0::/"),
+        ("process", "9 (since tick 9) python3: python3 -m knarr.cri_runtime --root=/tmp/state-2/cri"),
+        ("process", "9 (since tick 9) python3: python3 -m knarr.cri_runtime --root=/var/tmp/state/cri"),
+        (
+            "process",
+            "9 (since tick 9) python3: python3 -m knarr.cri_runtime --bridge knarr3 --pod-cidr 10.247.0.0/24 0::/",
+        ),
         ("nftables table", "table inet knarr_knarr31"),
         ("route", "110.247.0.0/24 table 254 type 1 oif 9"),
         ("link", "knarr31 (9)"),

@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from control.api.describers import addresses
-from control.api.describers.config import describe_config_map
-from control.api.describers.generic import describe_object, title
-from control.api.describers.job import describe_job
-from control.api.describers.pod import describe_pod
-from control.api.describers.rbac import describe_binding, describe_role, describe_service_account
-from control.api.describers.service import describe_service
-from control.api.describers.workload import describe_replicas
-from ctl.lib.printing import tabwriter
+from knarr.control.api.describers import addresses
+from knarr.control.api.describers.config import describe_config_map
+from knarr.control.api.describers.generic import describe_object, title
+from knarr.control.api.describers.job import describe_job
+from knarr.control.api.describers.pod import describe_pod
+from knarr.control.api.describers.rbac import describe_binding, describe_role, describe_service_account
+from knarr.control.api.describers.service import describe_service
+from knarr.control.api.describers.workload import describe_replicas
+from knarr.ctl.lib.printing import tabwriter
 
 Manifest = Callable[[str], Any]
 

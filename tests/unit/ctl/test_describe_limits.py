@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import Any
 
-from control.api.describers.limits import describe_limit_range, describe_quota
-from control.api.describers.namespace import describe_namespace
-from control.api.describers.pod import describe_pod
-from ctl.lib.printing import tabwriter
+from knarr.control.api.describers.limits import describe_limit_range, describe_quota
+from knarr.control.api.describers.namespace import describe_namespace
+from knarr.control.api.describers.pod import describe_pod
+from knarr.ctl.lib.printing import tabwriter
 
 Manifest = Callable[[str], Any]
 

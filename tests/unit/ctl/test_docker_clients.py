@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from docker import ContextAPI
 
-from ctl.lib.defaults import USER_VARIABLE
+from knarr.ctl.lib.defaults import USER_VARIABLE
 
 CONFIG = '{"currentContext": "work"}'
 
@@ -24,7 +24,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def ctl(command: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    argv = [sys.executable, "-m", "ctl", *command.split()]
+    argv = [sys.executable, "-m", "knarr.ctl", *command.split()]
     return subprocess.run(argv, env=os.environ | variables, capture_output=True, text=True, check=False)
 
 

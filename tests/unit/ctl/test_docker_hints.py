@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from ctl.lib.parsing.cli import Group
-from ctl.lib.parsing.docker_hints import BUILD, COMMANDS, RUN, advice
-from ctl.lib.parsing.parser import UsageError
-from ctl.main import ROOT, run
+from knarr.ctl.lib.parsing.cli import Group
+from knarr.ctl.lib.parsing.docker_hints import BUILD, COMMANDS, RUN, advice
+from knarr.ctl.lib.parsing.parser import UsageError
+from knarr.ctl.main import ROOT, run
 
 # The options of docker run, release 29, and of docker buildx build, release 0.30.
 RUN_FLAGS = """

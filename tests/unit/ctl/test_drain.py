@@ -2,9 +2,9 @@
 
 import pytest
 
-from ctl.client.objects.nodes import Rules, plan
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.meta_v1_pb2 import OwnerReference
+from knarr.ctl.client.objects.nodes import Rules, plan
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 
 def pod(name: str, owner: str = "ReplicaSet", scratch: bool = False, phase: str = "Running") -> core.Pod:

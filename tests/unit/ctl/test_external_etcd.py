@@ -10,21 +10,21 @@ import grpc
 import pytest
 from support.reservations import free_port
 
-from ctl.local.external_etcd import connection, flags, ownership, transfer
-from ctl.local.membership.controlplane import fault_tolerance_on_etcd, settings_of
-from ctl.local.membership.controlplane import removal_blocker as leaving
-from ctl.local.membership.join_bundle import JoinBundle, shared
-from ctl.local.membership.overview import Machine, Member, advice, rows
-from ctl.local.state import components
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.options import endpoints, key_prefix
-from ctl.local.state.resolution import check
-from ctl.local.state.settings import Settings, write_settings
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from protos.etcd.kv_pb2 import KeyValue
+from knarr.ctl.local.external_etcd import connection, flags, ownership, transfer
+from knarr.ctl.local.membership.controlplane import fault_tolerance_on_etcd, settings_of
+from knarr.ctl.local.membership.controlplane import removal_blocker as leaving
+from knarr.ctl.local.membership.join_bundle import JoinBundle, shared
+from knarr.ctl.local.membership.overview import Machine, Member, advice, rows
+from knarr.ctl.local.state import components
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.options import endpoints, key_prefix
+from knarr.ctl.local.state.resolution import check
+from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.protos.etcd.kv_pb2 import KeyValue
 
 URL = "https://192.0.2.7:2379"
 ETCD = Settings("a", "192.0.2.1", rest=True, tokens=True, store=URL)

@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from ctl.client.context import Context
-from ctl.local.host import external_runtime
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components, runtime
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
-from ctl.local.state.resolution import check
-from ctl.local.state.settings import Settings, write_settings
 from knarr.containers import containerd
+from knarr.ctl.client.context import Context
+from knarr.ctl.local.host import external_runtime
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components, runtime
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.resolution import check
+from knarr.ctl.local.state.settings import Settings, write_settings
 
 SOCKET = "/run/containerd/containerd.sock"
 ON_CONTAINERD = Settings("a", "192.0.2.1", runtime=f"unix://{SOCKET}")

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.linux.links import add_bridge
-from ctl.lib.errors import Failure
-from ctl.local.host import firewall
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
-from ctl.main import run
+from knarr.cri_runtime.linux.links import add_bridge
+from knarr.ctl.lib.errors import Failure
+from knarr.ctl.local.host import firewall
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.main import run
 from knarr.linux.netlink import Netlink
-from proxy.firewall import ServiceFilter, table_of
+from knarr.proxy.firewall import ServiceFilter, table_of
 from tests.support.firewalls import load, saved
 
 pytestmark = [

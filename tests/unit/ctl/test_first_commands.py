@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from ctl.lib.console.spinner import ERASE, spinner
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing import cluster_hints
-from ctl.lib.parsing.cli import Group
-from ctl.main import HOST_COMMANDS, ROOT, help_of, run
+from knarr.ctl.lib.console.spinner import ERASE, spinner
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cluster_hints
+from knarr.ctl.lib.parsing.cli import Group
+from knarr.ctl.main import HOST_COMMANDS, ROOT, help_of, run
 from knarr.installation.release import release
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
@@ -70,7 +70,7 @@ def test_hints_name_only_existing_commands() -> None:
 
 
 def test_deleting_a_cluster_as_kind_does_gets_a_hint() -> None:
-    result = subprocess.run([sys.executable, "-m", "ctl", "delete", "cluster"], capture_output=True, text=True)
+    result = subprocess.run([sys.executable, "-m", "knarr.ctl", "delete", "cluster"], capture_output=True, text=True)
     assert result.returncode == 1 and "'ctl down --purge'" in result.stderr.splitlines()[-1]
     assert not cluster_hints.advice_after_failure(["delete", "cluster", "of-cluster-api"])
 

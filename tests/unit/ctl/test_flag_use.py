@@ -14,12 +14,12 @@ from collections import ChainMap
 from itertools import takewhile
 from pathlib import Path
 
-import ctl
-from ctl.cri.options import with_template
-from ctl.lib.parsing import cli
-from ctl.local.upstream.choice import choose
-from ctl.main import ROOT
-from ctl.verbs.fastpath.client import fallback
+from knarr import ctl
+from knarr.ctl.cri.options import with_template
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.upstream.choice import choose
+from knarr.ctl.main import ROOT
+from knarr.ctl.verbs.fastpath.client import fallback
 
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 
@@ -97,7 +97,7 @@ def is_plain(argument):
 
 
 def is_ctl_function(callee):
-    return inspect.isfunction(callee) and callee.__module__.startswith(("ctl.", __name__))
+    return inspect.isfunction(callee) and callee.__module__.startswith(("knarr.ctl.", __name__))
 
 
 def reads_keyword(callee, name):

@@ -2,12 +2,12 @@
 
 import pytest
 
-from control.api.codec import to_json
-from control.api.kinds import by_name
-from ctl.client.objects.generators import autoscaler, container, parse_pairs, pod, replication_controller, service
-from ctl.lib.errors import CtlError
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import to_json
+from knarr.control.api.kinds import by_name
+from knarr.ctl.client.objects.generators import autoscaler, container, parse_pairs, pod, replication_controller, service
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def test_run_generates_a_replication_controller_that_selects_by_the_run_label() -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.host import health
-from ctl.local.state.components import Component, Probe
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.host import health
+from knarr.ctl.local.state.components import Component, Probe
+from knarr.ctl.local.state.layout import Layout
 from knarr.rpc.serving import new_server, running
 
 pytestmark = pytest.mark.slow

@@ -4,11 +4,11 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
-from ctl.client.context import Context
-from ctl.lib.parsing.cli import Group
-from ctl.lib.parsing.helpexamples import EXAMPLES
-from ctl.lib.parsing.parser import read
-from ctl.main import ROOT, help_of
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing.cli import Group
+from knarr.ctl.lib.parsing.helpexamples import EXAMPLES
+from knarr.ctl.lib.parsing.parser import read
+from knarr.ctl.main import ROOT, help_of
 
 
 def paths(command: Any = ROOT, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:

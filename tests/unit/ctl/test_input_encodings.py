@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from control.api.codec import DecodeError, from_yaml_documents, yaml_documents
-from control.client.config import read_target
-from ctl.client.objects.manifests import read_objects
-from ctl.lib.errors import CtlError
-from ctl.verbs.modify.patch import parse_patch
+from knarr.control.api.codec import DecodeError, from_yaml_documents, yaml_documents
+from knarr.control.client.config import read_target
+from knarr.ctl.client.objects.manifests import read_objects
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.modify.patch import parse_patch
 
 MANIFEST = """# Grüße 🚀
 apiVersion: v1
@@ -141,10 +141,20 @@ def test_a_date_in_a_patch_stays_a_string() -> None:
 )
 def test_any_locale_reads_and_prints_utf_8(settings: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(MANIFEST, encoding="utf-8")
-    command = [sys.executable, "-m", "ctl", "create", "-f", "a.yaml", "--dry-run=client", "-o", "json"]
+    command = [sys.executable, "-m", "knarr.ctl", "create", "-f", "a.yaml", "--dry-run=client", "-o", "json"]
     path = {"PATH": os.environ["PATH"]}
     result = subprocess.run(command, cwd=tmp_path, env=path | settings, capture_output=True, timeout=60, check=True)
     assert "two é" in result.stdout.decode()
-    command = [sys.executable, "-m", "ctl", "create", "configmap", "x", "--from-literal=é=🚀", "--dry-run=client", "-o"]
+    command = [
+        sys.executable,
+        "-m",
+        "knarr.ctl",
+        "create",
+        "configmap",
+        "x",
+        "--from-literal=é=🚀",
+        "--dry-run=client",
+        "-o",
+    ]
     result = subprocess.run([*command, "yaml"], cwd=tmp_path, env=path | settings, capture_output=True, timeout=60)
     assert 'é: "\\U0001F680"' in result.stdout.decode()

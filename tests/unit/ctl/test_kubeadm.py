@@ -14,16 +14,16 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from control.api.security import jointokens, nodecertificates
-from control.kubelet.node.certificate_rotation import NodeCertificate
-from ctl.local.membership import discovery, kubeadm
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.pki import ensure_pki
-from ctl.local.state.resolution import check
-from ctl.local.state.settings import Settings
+from knarr.control.api.security import jointokens, nodecertificates
+from knarr.control.kubelet.node.certificate_rotation import NodeCertificate
+from knarr.ctl.local.membership import discovery, kubeadm
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.pki import ensure_pki
+from knarr.ctl.local.state.resolution import check
+from knarr.ctl.local.state.settings import Settings
 
 TOKEN = jointokens.Token("abcdef", "0123456789abcdef")
 HOST = Settings("b", "192.0.2.2")

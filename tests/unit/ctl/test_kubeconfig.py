@@ -16,19 +16,19 @@ from typing import Any
 import pytest
 from support.reservations import free_port
 
-from control.client.config import read_config
-from control.client.kubeconfig import entries, extension
-from ctl.client import cluster_kubeconfig
-from ctl.client.config import NoCluster, render_config
-from ctl.client.context import Context
-from ctl.client.kubeconfig import change, parse, render
-from ctl.lib import sudo
-from ctl.lib.errors import CtlError, Failure
-from ctl.local.host.http_api import decide
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, write_settings
-from ctl.main import run
+from knarr.control.client.config import read_config
+from knarr.control.client.kubeconfig import entries, extension
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.client.config import NoCluster, render_config
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.kubeconfig import change, parse, render
+from knarr.ctl.lib import sudo
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.local.host.http_api import decide
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
 
@@ -63,7 +63,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for name in ("ca.crt", "admin.crt", "admin.key"):
         (tmp_path / "state/pki").mkdir(parents=True, exist_ok=True)
         (tmp_path / "state/pki" / name).write_text(f"the {name}")
-    monkeypatch.setattr("ctl.local.state.layout.DEFAULT_STATE_DIR", tmp_path / "state")
+    monkeypatch.setattr("knarr.ctl.local.state.layout.DEFAULT_STATE_DIR", tmp_path / "state")
     return tmp_path / "home"
 
 
@@ -207,8 +207,8 @@ def test_a_new_user_gets_a_context_with_an_unused_name(home: Path, tmp_path: Pat
 def test_a_command_without_the_state_directory_names_the_contexts_cluster_and_starts_nothing(
     home: Path, tmp_path: Path, line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("ctl.client.context.RUNTIME_SOCKET", str(tmp_path / "none.sock"))
-    monkeypatch.setattr("ctl.local.state.layout.DEFAULT_RUN_DIR", tmp_path / "run")
+    monkeypatch.setattr("knarr.ctl.client.context.RUNTIME_SOCKET", str(tmp_path / "none.sock"))
+    monkeypatch.setattr("knarr.ctl.local.state.layout.DEFAULT_RUN_DIR", tmp_path / "run")
     add_cluster(other := (tmp_path / "state").rename(tmp_path / "other"))
     with suppress(Failure):
         run(line.split())
@@ -299,7 +299,7 @@ def config_of(server: str, grpc: str = "", current: str = "") -> dict[str, Any]:
 @pytest.fixture
 def files(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """``state`` is the local cluster, ``far`` a remote knarr cluster, and ``prod`` a third-party cluster."""
-    monkeypatch.setattr("ctl.client.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
+    monkeypatch.setattr("knarr.ctl.client.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
     state = tmp_path / "state"
     rendered = render_config("local:7443", *(state / "pki" / name for name in ("ca.crt", "admin.crt", "admin.key")))
     (state / "config").write_text(json.dumps(rendered))
@@ -364,7 +364,7 @@ def test_a_user_who_may_not_read_the_clusters_config_uses_the_context_from_up(
             raise PermissionError(13, "Permission denied", str(path))
         return read_config(path)
 
-    monkeypatch.setattr("ctl.client.config_source.read_config", read)
+    monkeypatch.setattr("knarr.ctl.client.config_source.read_config", read)
     with pytest.raises(NoCluster, match=r"permission denied reading the config .*: run sudo"):
         server()
     (files / "home/.kube/config").write_text((files / "prod").read_text())
@@ -428,6 +428,9 @@ def test_a_config_in_yaml_flow_style_is_read(tmp_path: Path) -> None:
         "contexts: [{name: c, context: {cluster: c}}]\ncurrent-context: c\n"
     )
     result = subprocess.run(
-        [sys.executable, "-m", "ctl", f"--config={config}", "get", "pods"], capture_output=True, text=True, timeout=60
+        [sys.executable, "-m", "knarr.ctl", f"--config={config}", "get", "pods"],
+        capture_output=True,
+        text=True,
+        timeout=60,
     )
     assert "127.0.0.1:1" in result.stderr and "Traceback" not in result.stderr

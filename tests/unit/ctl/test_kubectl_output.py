@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from control.commands.output import json_text
-from ctl.client.objects.output import to_yaml
+from knarr.control.commands.output import json_text
+from knarr.ctl.client.objects.output import to_yaml
 
 KUBECTL = Path(sys.executable).with_name("kubectl")
 TEXTS = (

@@ -12,11 +12,11 @@ from urllib.parse import urlsplit
 import pytest
 from support.reservations import free_port
 
-from ctl.lib.errors import CtlError
-from ctl.local.upstream.binaries import PROGRAMS
-from ctl.local.upstream.download import MIRROR_VARIABLE, resolve_binaries
-from ctl.testkit.snapshots.metadata import Snapshot, write_metadata
 from knarr import TemporaryCluster
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.upstream.binaries import PROGRAMS
+from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, resolve_binaries
+from knarr.ctl.testkit.snapshots.metadata import Snapshot, write_metadata
 from knarr.linux.architecture import architecture
 
 RELEASE = f"/release/v1.33.2/bin/linux/{architecture()}"

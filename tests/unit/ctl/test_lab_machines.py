@@ -12,18 +12,18 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from ctl.lab import timeline
-from ctl.lab.cluster import Cluster
-from ctl.lab.commands import forward_port
-from ctl.lab.events import best_connected, event_of
-from ctl.lab.lab import Lab
-from ctl.lab.machine import Machine
-from ctl.lab.timeline import Entry
-from ctl.lib.errors import CtlError
-from ctl.local.state.errors import LocalClusterError
-from ctl.main import run
-from ctl.verbs.insight.history import merge_lab_events
-from protos.knarr import insight_pb2 as pb
+from knarr.ctl.lab import timeline
+from knarr.ctl.lab.cluster import Cluster
+from knarr.ctl.lab.commands import forward_port
+from knarr.ctl.lab.events import best_connected, event_of
+from knarr.ctl.lab.lab import Lab
+from knarr.ctl.lab.machine import Machine
+from knarr.ctl.lab.timeline import Entry
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.main import run
+from knarr.ctl.verbs.insight.history import merge_lab_events
+from knarr.protos.knarr import insight_pb2 as pb
 
 PORT = 4000
 
@@ -185,7 +185,7 @@ def test_machines_persist_between_commands(tmp_path: Path, capsys: pytest.Captur
         ctl("up", "--machines", "2", "--control-planes", "5")
     assert "2 machines, 2 started now" in ctl("up", "--machines", "2", "--control-planes", "0")
     try:
-        argv = [sys.executable, "-m", "ctl", *base_args, "run", "b", "--", "sh", "-c", "hostname; exit 7"]
+        argv = [sys.executable, "-m", "knarr.ctl", *base_args, "run", "b", "--", "sh", "-c", "hostname; exit 7"]
         result = subprocess.run(argv, capture_output=True, text=True, timeout=60)
         assert (result.stdout, result.returncode) == ("b\n", 7)
         with pytest.raises(LocalClusterError, match="there is no machine x"):

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from support.pipes import pipe_with
 
-from ctl.client.objects.manifests import read_objects
-from ctl.lib.errors import CtlError
-from ctl.main import run
-from ctl.verbs.create.configuration import entries
-from ctl.verbs.fastpath.files import manifests_of
+from knarr.ctl.client.objects.manifests import read_objects
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.main import run
+from knarr.ctl.verbs.create.configuration import entries
+from knarr.ctl.verbs.fastpath.files import manifests_of
 from knarr.storage.user_files import FileTooLarge, read_file
 
 MANIFEST = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}\n"
@@ -43,7 +43,7 @@ def test_a_huge_file_is_refused_in_one_line(
     monkeypatch.setenv("KNARR_STATE_DIR", str(tmp_path / "state"))
     for name, text in FILES.items():
         (tmp_path / name).write_text(text)
-    command = ["prlimit", "--as=1000000000", sys.executable, "-m", "ctl", *line.split()]
+    command = ["prlimit", "--as=1000000000", sys.executable, "-m", "knarr.ctl", *line.split()]
     with (tmp_path / "config.json").open("w+b") as huge:
         huge.truncate(2 << 30)
         result = subprocess.run(command, cwd=tmp_path, stdin=huge, capture_output=True, text=True, timeout=60)

@@ -15,19 +15,19 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ctl.admin.down import purge_state
-from ctl.client.context import DEFAULT_STATE_DIR, RUNTIME_SOCKET
-from ctl.local.host.converge import prepare
-from ctl.local.host.port_offset import free_offset, release_offset
-from ctl.local.state import components as parts
-from ctl.local.state import reservations
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
-from ctl.local.state.pki import ensure_key, ensure_pki, find_exposed_keys, identities, protect
-from ctl.local.state.resolution import check, free_network, node_name_of, resolve_settings
-from ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.ctl.admin.down import purge_state
+from knarr.ctl.client.context import DEFAULT_STATE_DIR, RUNTIME_SOCKET
+from knarr.ctl.local.host.converge import prepare
+from knarr.ctl.local.host.port_offset import free_offset, release_offset
+from knarr.ctl.local.state import components as parts
+from knarr.ctl.local.state import reservations
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.pki import ensure_key, ensure_pki, find_exposed_keys, identities, protect
+from knarr.ctl.local.state.resolution import check, free_network, node_name_of, resolve_settings
+from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
 
 OFFSETS = range(11_000, 23_000, 200)
 SETTINGS = Settings(node_name="node-1", node_ip="192.0.2.7")
@@ -140,7 +140,7 @@ def test_two_clusters_that_start_at_once_get_a_network_each() -> None:
     def nobody(bridge: str) -> bool:
         return False
 
-    code = "from ctl.local.state.resolution import free_network\n"
+    code = "from knarr.ctl.local.state.resolution import free_network\n"
     code += "print(free_network(lambda bridge: False), flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", code], stdin=PIPE, stdout=PIPE, text=True) as other:
         assert other.stdin and other.stdout
@@ -167,8 +167,8 @@ def test_a_network_is_reserved_until_its_cluster_is_removed(tmp_path: Path, monk
 
 def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
     code = (
-        "import sys; from pathlib import Path; from ctl.local.state.layout import Layout; "
-        "from ctl.local.host.port_offset import *;"
+        "import sys; from pathlib import Path; from knarr.ctl.local.state.layout import Layout; "
+        "from knarr.ctl.local.host.port_offset import *;"
         "print(free_offset(Layout(Path(sys.argv[1])), range(11_000, 23_000, 200)), flush=True); input()"
     )
     with subprocess.Popen([sys.executable, "-c", code, str(tmp_path)], stdin=PIPE, stdout=PIPE, text=True) as other:
@@ -222,7 +222,7 @@ def test_without_a_network_pods_reach_the_api_at_their_bridge(tmp_path: Path) ->
 def test_a_host_adopts_its_address_once_it_has_a_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, replace(SETTINGS, node_ip="127.0.0.1"))
-    monkeypatch.setattr("ctl.local.state.resolution.node_address", lambda: "192.0.2.9")
+    monkeypatch.setattr("knarr.ctl.local.state.resolution.node_address", lambda: "192.0.2.9")
     assert resolve_settings(layout).node_ip == "192.0.2.9"
     layout.run.mkdir()
     assert resolve_settings(layout).node_ip == "127.0.0.1"

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from ctl.verbs.containers import logs
-from protos.knarr import stream_pb2 as stream
+from knarr.ctl.verbs.containers import logs
+from knarr.protos.knarr import stream_pb2 as stream
 
 REQUEST = stream.LogRequest(target=stream.ContainerRef(pod="web", container="c"))
 

@@ -4,16 +4,16 @@ from pathlib import Path
 
 import pytest
 
-from ctl.admin import down
-from ctl.admin.up import write_configs
-from ctl.lib.directories import remove_tree
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.encryption import write_encryption
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.losses import check_backup_keys, loss_warnings
-from ctl.local.state.pki import ensure_key, ensure_pki, issue_user
-from ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.admin import down
+from knarr.ctl.admin.up import write_configs
+from knarr.ctl.lib.directories import remove_tree
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.encryption import write_encryption
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.losses import check_backup_keys, loss_warnings
+from knarr.ctl.local.state.pki import ensure_key, ensure_pki, issue_user
+from knarr.ctl.local.state.settings import Settings, write_settings
 
 SETTINGS = Settings("a", "127.0.0.1", tokens=True, encrypt=True)
 

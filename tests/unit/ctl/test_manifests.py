@@ -9,9 +9,9 @@ from threading import Thread
 
 import pytest
 
-from control.api.kinds import define
-from ctl.client.objects.manifests import read_objects
-from ctl.lib.errors import CtlError
+from knarr.control.api.kinds import define
+from knarr.ctl.client.objects.manifests import read_objects
+from knarr.ctl.lib.errors import CtlError
 
 
 @pytest.fixture

@@ -5,12 +5,12 @@ from typing import Any
 
 import yaml
 
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
-from ctl.metrics.dashboard import dashboard
-from ctl.metrics.targets import scrape_config, targets
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.metrics.dashboard import dashboard
+from knarr.ctl.metrics.targets import scrape_config, targets
 
 
 def test_prometheus_scrapes_every_component_with_the_required_credentials() -> None:

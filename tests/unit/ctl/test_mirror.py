@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.state import components, mirror
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.state import components, mirror
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
 
 PLAIN = Settings("node-1", "192.0.2.7", port_offset=100)
 MIRRORING = Settings("node-1", "192.0.2.7", port_offset=100, mirror="docker.io")

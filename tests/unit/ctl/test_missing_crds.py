@@ -6,15 +6,15 @@ from pathlib import Path
 import pytest
 from support.gateway_api import VERSION, crds, gateway, route
 
-from control.api.codec import from_json
-from control.api.custom.definitions import kinds_of
-from control.api.custom.status import accept_names
-from control.api.defaults import set_defaults
-from control.api.groups.addons import INSTALL_URL
-from control.api.kinds import KNOWN, Kinds, UnknownKind
-from ctl.client.objects.manifests import read_manifests
-from ctl.client.objects.resources import parse_requests
-from ctl.lib.errors import CtlError
+from knarr.control.api.codec import from_json
+from knarr.control.api.custom.definitions import kinds_of
+from knarr.control.api.custom.status import accept_names
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.groups.addons import INSTALL_URL
+from knarr.control.api.kinds import KNOWN, Kinds, UnknownKind
+from knarr.ctl.client.objects.manifests import read_manifests
+from knarr.ctl.client.objects.resources import parse_requests
+from knarr.ctl.lib.errors import CtlError
 
 
 @pytest.fixture(autouse=True)

@@ -6,18 +6,18 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.decisions.state import POD_UID
-from control.kubelet.housekeeping.signals import SignalReader
-from control.kubelet.node.machine import parse_capacity, read_machine, with_capacity
-from control.kubelet.node.nodestatus import Identity, node_allocatable
-from ctl.local.host.node_marks import update_marks
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.node_specs import NodeSpec, normalize, spec_of
-from ctl.local.state.resolution import check, resolve_settings
-from ctl.local.state.settings import Settings, write_settings
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.state import POD_UID
+from knarr.control.kubelet.housekeeping.signals import SignalReader
+from knarr.control.kubelet.node.machine import parse_capacity, read_machine, with_capacity
+from knarr.control.kubelet.node.nodestatus import Identity, node_allocatable
+from knarr.ctl.local.host.node_marks import update_marks
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.node_specs import NodeSpec, normalize, spec_of
+from knarr.ctl.local.state.resolution import check, resolve_settings
+from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def test_later_values_override_earlier_ones() -> None:

@@ -5,10 +5,10 @@ from dataclasses import asdict, fields
 
 import pytest
 
-from ctl.admin.up import up
-from ctl.local.membership.cluster_info import read_shared, write_shared
-from ctl.local.state.options import BACKUPS, PLANES
-from ctl.local.state.settings import Settings, settings_for
+from knarr.ctl.admin.up import up
+from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
+from knarr.ctl.local.state.options import BACKUPS, PLANES
+from knarr.ctl.local.state.settings import Settings, settings_for
 
 HOST = Settings("b", "192.0.2.2")
 

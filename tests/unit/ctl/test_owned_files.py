@@ -2,13 +2,13 @@
 
 import pytest
 
-from ctl.admin.down import purge_state
-from ctl.lab.lab import Lab
-from ctl.local.state import owned_files, reservations
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.lock import exclusive
-from ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.admin.down import purge_state
+from knarr.ctl.lab.lab import Lab
+from knarr.ctl.local.state import owned_files, reservations
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.settings import Settings, write_settings
 
 USER_FILES = ["photos/1.jpg", ".profile", "notes.new", "certs.d/example.test/ca.crt", "store.txt"]
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from ctl.client.command import dry_run
-from ctl.client.context import Context
-from ctl.lib.parsing import cli
-from ctl.lib.parsing.cli import Command, Group
-from ctl.lib.parsing.parser import HelpRequested, UsageError, read
-from ctl.main import ROOT
+from knarr.ctl.client.command import dry_run
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.cli import Command, Group
+from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
+from knarr.ctl.main import ROOT
 
 
 @cli.command(usage_code=125)
@@ -137,6 +137,6 @@ def walk_commands(group: Group) -> Iterator[Command]:
 
 def test_every_command_can_be_reached() -> None:
     reached = {*walk_commands(ROOT)}
-    modules = [module for name, module in sys.modules.items() if name.startswith("ctl.")]
+    modules = [module for name, module in sys.modules.items() if name.startswith("knarr.ctl.")]
     commands = {value for module in modules for value in vars(module).values() if isinstance(value, Command)}
     assert {command.name for command in commands - reached} == set()

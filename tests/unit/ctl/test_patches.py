@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from control.api import errors
-from ctl.lib.errors import CtlError
-from ctl.verbs.modify.edit import merge_patch, save_on_failure
-from ctl.verbs.modify.label import check_overwrites, outcome, split_changes
-from ctl.verbs.workloads.run import apply_patch
+from knarr.control.api import errors
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.modify.edit import merge_patch, save_on_failure
+from knarr.ctl.verbs.modify.label import check_overwrites, outcome, split_changes
+from knarr.ctl.verbs.workloads.run import apply_patch
 
 
 def test_edit_sends_only_what_the_user_changed() -> None:

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from ctl.client.objects import pods
-from protos.k8s import core_v1_pb2 as core
+from knarr.ctl.client.objects import pods
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def pod(name: str, ready_since_s: int = 0, is_terminating: bool = False) -> core.Pod:

@@ -4,12 +4,12 @@ from itertools import permutations, product
 
 import pytest
 
-from ctl.lab.cluster import OFFSETS
-from ctl.lib.sudo import as_typed, with_sudo
-from ctl.local.host.clients import api_server_of
-from ctl.local.host.ports import PORT_OFFSETS, free_shift, shift_of, with_port_offset
-from ctl.local.state.resolution import avoid_port_collisions
-from ctl.local.state.settings import PORTS, Settings
+from knarr.ctl.lab.cluster import OFFSETS
+from knarr.ctl.lib.sudo import as_typed, with_sudo
+from knarr.ctl.local.host.clients import api_server_of
+from knarr.ctl.local.host.ports import PORT_OFFSETS, free_shift, shift_of, with_port_offset
+from knarr.ctl.local.state.resolution import avoid_port_collisions
+from knarr.ctl.local.state.settings import PORTS, Settings
 
 
 def test_ports_of_different_offsets_never_collide() -> None:

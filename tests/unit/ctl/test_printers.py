@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from control.api.describers.autoscaler import describe_autoscaler
-from control.api.kinds import KINDS, by_message
-from control.api.printers import printer_of
-from control.api.printers.pods import status_of
-from ctl.lib.printing import tabwriter
-from ctl.lib.printing.table import render
+from knarr.control.api.describers.autoscaler import describe_autoscaler
+from knarr.control.api.kinds import KINDS, by_message
+from knarr.control.api.printers import printer_of
+from knarr.control.api.printers.pods import status_of
+from knarr.ctl.lib.printing import tabwriter
+from knarr.ctl.lib.printing.table import render
 
 Manifest = Callable[[str], Any]
 

@@ -14,15 +14,15 @@ import pytest
 from support.reservations import free_port
 from support.waiting import until_async
 
-from ctl.local.host import processes
-from ctl.local.host.converge import converge, missing, prepare
-from ctl.local.host.ports import check_network
-from ctl.local.state import reservations
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, Probe
-from ctl.local.state.errors import AddressTaken, ComponentFailed, LocalClusterError, NetworkTaken
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.host import processes
+from knarr.ctl.local.host.converge import converge, missing, prepare
+from knarr.ctl.local.host.ports import check_network
+from knarr.ctl.local.state import reservations
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, Probe
+from knarr.ctl.local.state.errors import AddressTaken, ComponentFailed, LocalClusterError, NetworkTaken
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
 
 PYTHON = sys.executable
 SERVE = """

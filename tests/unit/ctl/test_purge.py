@@ -4,15 +4,15 @@ from contextlib import nullcontext
 
 import pytest
 
-from ctl.admin import down
-from ctl.local.host import systemd
-from ctl.local.host.rootless import namespaces
-from ctl.local.membership import controlplane
-from ctl.local.state import reservations
-from ctl.local.state.errors import Leftovers, LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, write_settings
-from ctl.main import run
+from knarr.ctl.admin import down
+from knarr.ctl.local.host import systemd
+from knarr.ctl.local.host.rootless import namespaces
+from knarr.ctl.local.membership import controlplane
+from knarr.ctl.local.state import reservations
+from knarr.ctl.local.state.errors import Leftovers, LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.main import run
 from knarr.linux import procfs
 
 

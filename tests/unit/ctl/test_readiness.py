@@ -6,8 +6,8 @@ import os
 import pytest
 from support.clocks import run_in_virtual_time
 
-from ctl.local.host import readiness
-from ctl.local.host.processes import identify
+from knarr.ctl.local.host import readiness
+from knarr.ctl.local.host.processes import identify
 
 
 async def work(duration_s: float) -> str:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from control.api.kinds import KINDS
-from ctl.client.objects.resources import Request, format_name, one_object, parse_requests, resolve_kind
-from ctl.lib.errors import CtlError
+from knarr.control.api.kinds import KINDS
+from knarr.ctl.client.objects.resources import Request, format_name, one_object, parse_requests, resolve_kind
+from knarr.ctl.lib.errors import CtlError
 
 
 def kinds(*args: str) -> list[tuple[str, tuple[str, ...]]]:

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from ctl.lib.errors import CtlError
-from ctl.verbs.common.rollout_status import progress
-from ctl.verbs.workloads.rollout import REVISION, annotations_with, revision_of, template_in
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.common.rollout_status import progress
+from knarr.ctl.verbs.workloads.rollout import REVISION, annotations_with, revision_of, template_in
 
 
 @pytest.fixture

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lib.defaults import directories
-from ctl.local.host import systemd
-from ctl.local.host.rootless import apparmor, id_mapping
-from ctl.local.host.rootless.id_mapping import mapping, ranges_in
-from ctl.local.host.rootless.namespaces import keeper_command
-from ctl.local.state.layout import Layout
+from knarr.ctl.lib.defaults import directories
+from knarr.ctl.local.host import systemd
+from knarr.ctl.local.host.rootless import apparmor, id_mapping
+from knarr.ctl.local.host.rootless.id_mapping import mapping, ranges_in
+from knarr.ctl.local.host.rootless.namespaces import keeper_command
+from knarr.ctl.local.state.layout import Layout
 
 NO_LOGIN = 987_654
 """A user without a directory in /run/user."""

@@ -4,13 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
-from control.api.codec import from_json
-from ctl.lib import errors
-from ctl.lib.parsing import cli
-from ctl.lib.printing import docker_format, formatting, tabwriter
-from ctl.lib.printing.table import render
-from ctl.lib.sanitize import cell, printable
-from ctl.verbs.read.events import _table
+from knarr.control.api.codec import from_json
+from knarr.ctl.lib import errors
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import docker_format, formatting, tabwriter
+from knarr.ctl.lib.printing.table import render
+from knarr.ctl.lib.sanitize import cell, printable
+from knarr.ctl.verbs.read.events import _table
 
 RED, TITLE, CLEAR = "\x1b[31m", "\x1b]0;mine\x07", "\x1b[2J\x9b2J"
 

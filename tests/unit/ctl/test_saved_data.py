@@ -12,19 +12,19 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor
-from cri_runtime.images.storage import catalog
-from ctl.lib.errors import CtlError
-from ctl.local.backup import full, volume_archives
-from ctl.local.backup.checksums import record_files
-from ctl.local.backup.images import blob_path, read_catalog
-from ctl.local.backup.scratch import partial_directory
-from ctl.local.state.layout import Layout
-from ctl.testkit.cluster import TemporaryCluster
-from ctl.testkit.images import add_snapshot_images, add_user_images
-from ctl.testkit.snapshots.metadata import Snapshot, write_metadata
-from ctl.testkit.snapshots.verify import verify_snapshot
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor
+from knarr.cri_runtime.images.storage import catalog
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup import full, volume_archives
+from knarr.ctl.local.backup.checksums import record_files
+from knarr.ctl.local.backup.images import blob_path, read_catalog
+from knarr.ctl.local.backup.scratch import partial_directory
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.testkit.cluster import TemporaryCluster
+from knarr.ctl.testkit.images import add_snapshot_images, add_user_images
+from knarr.ctl.testkit.snapshots.metadata import Snapshot, write_metadata
+from knarr.ctl.testkit.snapshots.verify import verify_snapshot
 
 NAME = "docker.io/library/app:1"
 
@@ -155,7 +155,7 @@ def test_owners_that_cannot_be_restored_are_reported(tmp_path: Path) -> None:
 
 KILLED_WRITER = """
 import os, pathlib, sys
-from ctl.local.backup.scratch import partial_directory
+from knarr.ctl.local.backup.scratch import partial_directory
 
 sys.addaudithook(lambda event, args: event == "os.rename" and args[0].endswith(sys.argv[2]) and os.killpg(0, 9))
 with partial_directory(pathlib.Path(sys.argv[1])) as partial:

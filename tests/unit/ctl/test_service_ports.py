@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.host.port_forwarder import service_ports
-from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port
-from ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts, request, requested, withdraw
+from knarr.ctl.local.host.port_forwarder import service_ports
+from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port
+from knarr.ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts, request, requested, withdraw
 
 WEB, DB = Port(socket.IPPROTO_TCP, "10.96.0.7", 80), Port(socket.IPPROTO_TCP, "10.96.0.8", 5432)
 

@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_envelope, from_json, to_envelope, to_json
-from control.api.kinds import by_name
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import OCI_MANIFEST, Descriptor
-from cri_runtime.images.storage import catalog
-from ctl.lib.errors import CtlError
-from ctl.local.backup.images import share_images
-from ctl.local.state.settings import NETWORKS, Settings
-from ctl.testkit.cluster import TemporaryCluster
-from ctl.testkit.snapshots.metadata import FORMAT, Snapshot, check_destination, write_metadata
-from ctl.testkit.snapshots.objects import Adaptation, move_ports
+from knarr.control.api.codec import from_envelope, from_json, to_envelope, to_json
+from knarr.control.api.kinds import by_name
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import OCI_MANIFEST, Descriptor
+from knarr.cri_runtime.images.storage import catalog
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup.images import share_images
+from knarr.ctl.local.state.settings import NETWORKS, Settings
+from knarr.ctl.testkit.cluster import TemporaryCluster
+from knarr.ctl.testkit.snapshots.metadata import FORMAT, Snapshot, check_destination, write_metadata
+from knarr.ctl.testkit.snapshots.objects import Adaptation, move_ports
 
 
 def network(number: int) -> Settings:

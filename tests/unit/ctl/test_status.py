@@ -2,10 +2,10 @@
 
 import pytest
 
-from control.api import meta
-from control.api.cluster.nodes import MACHINE, RELEASE
-from ctl.local.membership.overview import Member, advice, machines, rows
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.cluster.nodes import MACHINE, RELEASE
+from knarr.ctl.local.membership.overview import Member, advice, machines, rows
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NO_HEARTBEAT = "Kubelet stopped posting node status."
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"

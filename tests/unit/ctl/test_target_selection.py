@@ -14,16 +14,16 @@ from typing import Any
 import pytest
 from support.pipes import pipe_with
 
-from control.client.config import read_config, read_target
-from control.client.flags import client_tls
-from control.client.kubeconfig import extension
-from ctl.client.config import render_config
-from ctl.client.context import Context
-from ctl.client.fast_config import access_of
-from ctl.client.kubeconfig import change
-from ctl.lib.errors import CtlError
-from ctl.main import run
-from ctl.verbs.common.raw import print_raw
+from knarr.control.client.config import read_config, read_target
+from knarr.control.client.flags import client_tls
+from knarr.control.client.kubeconfig import extension
+from knarr.ctl.client.config import render_config
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.fast_config import access_of
+from knarr.ctl.client.kubeconfig import change
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.main import run
+from knarr.ctl.verbs.common.raw import print_raw
 
 GRPC, URL = "127.0.0.1:1", "https://127.0.0.1:2"
 
@@ -45,8 +45,8 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in ("KUBECONFIG", "KNARR_STATE_DIR", "KNARR_KUBECONFIG"):
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr("ctl.local.state.layout.DEFAULT_STATE_DIR", state)
-    monkeypatch.setattr("ctl.client.context.DEFAULT_STATE_DIR", str(state))
+    monkeypatch.setattr("knarr.ctl.local.state.layout.DEFAULT_STATE_DIR", state)
+    monkeypatch.setattr("knarr.ctl.client.context.DEFAULT_STATE_DIR", str(state))
     files = {
         **{f"state/pki/{name}": name for name in ("ca.crt", "other.crt", "admin.crt", "admin.key")},
         "state/config": config(GRPC, is_marked=False),
@@ -252,7 +252,7 @@ def test_a_raw_request_does_not_ignore_the_server_flag():
 def test_a_plugin_without_the_clusters_config_causes_a_warning(tmp_path):
     (tmp_path / "kubectl-who").symlink_to("/bin/true")
     environment = {**os.environ, "PATH": str(tmp_path), "KNARR_STATE_DIR": str(tmp_path)}
-    result = subprocess.run([sys.executable, "-m", "ctl", "who"], env=environment, capture_output=True, text=True)
+    result = subprocess.run([sys.executable, "-m", "knarr.ctl", "who"], env=environment, capture_output=True, text=True)
     assert "the plugin uses kubectl's current context" in result.stderr
 
 

@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from ctl.lib.errors import CtlError
-from ctl.local.backup.images import share_images
-from ctl.testkit.cluster import TemporaryCluster
-from ctl.testkit.environment import client_environment
-from ctl.testkit.namespace import Namespace
-from ctl.verbs.read.readiness import READY, SETTLE_S, STABLE_S, Progress, State, Verdict, check_object, check_pod
+from knarr.control.api.codec import from_json
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup.images import share_images
+from knarr.ctl.testkit.cluster import TemporaryCluster
+from knarr.ctl.testkit.environment import client_environment
+from knarr.ctl.testkit.namespace import Namespace
+from knarr.ctl.verbs.read.readiness import READY, SETTLE_S, STABLE_S, Progress, State, Verdict, check_object, check_pod
 
 STARTING = Verdict(State.PROGRESSING, "starting")
 
@@ -135,7 +135,7 @@ def test_the_plugin_and_the_helpers_load_little() -> None:
         before = set(sys.modules)
         import knarr.pytest_plugin
         print(*sorted(set(sys.modules) - before))
-        import ctl.testkit.cluster
+        import knarr.ctl.testkit.cluster
         print(*sorted({"control", "protos", "grpc", "google"} & set(sys.modules)))
     """
     output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout

@@ -2,11 +2,11 @@
 
 import pytest
 
-from control.api.formats.times import human_duration
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.durations import parse_duration
-from ctl.lib.printing import tabwriter, yamltext
-from ctl.lib.printing.table import render
+from knarr.control.api.formats.times import human_duration
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.printing import tabwriter, yamltext
+from knarr.ctl.lib.printing.table import render
 
 MINUTE, HOUR, DAY = 60, 3600, 86400
 

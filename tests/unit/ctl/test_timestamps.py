@@ -4,8 +4,8 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.timestamps import age, format_local, parse_moment
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.timestamps import age, format_local, parse_moment
 
 NOW = datetime(2026, 3, 5, 14, 0, tzinfo=timezone(timedelta(hours=1)))
 

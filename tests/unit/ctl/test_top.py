@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from control.client import errors
-from ctl.client.context import Context
-from ctl.lib.errors import CtlError
-from ctl.main import run
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
+from knarr.control.client import errors
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.main import run
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
 
 USAGE = {"cpu": {"string": "1"}, "memory": {"string": "1Gi"}}
 OBJECTS = [

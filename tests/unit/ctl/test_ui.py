@@ -2,10 +2,10 @@
 
 import re
 
-from ctl.ui.command import has_desktop
-from ctl.ui.text import Objects, draw
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.ctl.ui.command import has_desktop
+from knarr.ctl.ui.text import Objects, draw
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 
 def node(name: str, ready: bool = True) -> core.Node:

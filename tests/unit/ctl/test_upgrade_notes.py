@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.state import upgrade_notes
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state import upgrade_notes
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings, write_settings
 
 
 def state(path, *files, is_old=True):

@@ -2,16 +2,16 @@
 
 import pytest
 
-from control.api.cluster.nodes import RELEASE
-from ctl.admin.upgrade import next_steps
-from ctl.local.host.restart import restart_groups
-from ctl.local.membership.overview import Machine, Member
-from ctl.local.membership.upgrade_lock import LEASE_S, holder
-from ctl.local.membership.upgrade_order import are_compatible, upgrade_blockers
-from ctl.local.state.components import Component, Probe
-from ctl.local.state.settings import Settings
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.coordination_v1_pb2 import Lease
+from knarr.control.api.cluster.nodes import RELEASE
+from knarr.ctl.admin.upgrade import next_steps
+from knarr.ctl.local.host.restart import restart_groups
+from knarr.ctl.local.membership.overview import Machine, Member
+from knarr.ctl.local.membership.upgrade_lock import LEASE_S, holder
+from knarr.ctl.local.membership.upgrade_order import are_compatible, upgrade_blockers
+from knarr.ctl.local.state.components import Component, Probe
+from knarr.ctl.local.state.settings import Settings
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
 MEMBER = Member(1, 1, 1, 1)
 NEW, OLD = "0.2.0+new", "0.1.0+old"

@@ -13,18 +13,18 @@ from typing import Any
 import pytest
 from support.gateway_api import Objects, backend, gateway, listener, manifest, route, tls_secret
 
-from control.api.codec import from_json
-from control.api.gateway import status
-from control.api.gateway.gateways import resolve_gateways
-from control.api.gateway.routes import attach_routes
-from control.api.kinds import by_name
-from control.api.serialization.custom_objects import content_of, set_content
-from control.insight import gatewayapi
-from ctl.client.urls import lookup, reach, summary, targets
-from ctl.client.urls.model import NotReady, Socket, Target, Url
-from ctl.client.urls.reach import Shell, Unreachable, local_addresses
-from ctl.lib.errors import CtlError
-from ctl.local.host.ports import have_same_listener
+from knarr.control.api.codec import from_json
+from knarr.control.api.gateway import status
+from knarr.control.api.gateway.gateways import resolve_gateways
+from knarr.control.api.gateway.routes import attach_routes
+from knarr.control.api.kinds import by_name
+from knarr.control.api.serialization.custom_objects import content_of, set_content
+from knarr.control.insight import gatewayapi
+from knarr.ctl.client.urls import lookup, reach, summary, targets
+from knarr.ctl.client.urls.model import NotReady, Socket, Target, Url
+from knarr.ctl.client.urls.reach import Shell, Unreachable, local_addresses
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.ports import have_same_listener
 from knarr.linux.port_holder import Server
 from knarr.rpc.blocking_client import run_blocking
 
@@ -177,9 +177,9 @@ def test_a_server_that_resets_at_a_half_close_is_reachable(monkeypatch: pytest.M
 def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reach, "_connect", lambda address, is_quick: None)
     listeners, redirects = [Server("0.0.0.0", 80, 1), Server("0.0.0.0", 30080, 2)], {}
-    monkeypatch.setattr("ctl.local.host.ports.servers", lambda protocol: listeners)
+    monkeypatch.setattr("knarr.ctl.local.host.ports.servers", lambda protocol: listeners)
     monkeypatch.setattr(reach, "find_node_port_conflict", lambda port: "")
-    monkeypatch.setattr("ctl.local.host.ports._redirected_ports", lambda: redirects)
+    monkeypatch.setattr("knarr.ctl.local.host.ports._redirected_ports", lambda: redirects)
     target = Target("http", (Socket("127.98.0.1", 80), Socket("127.0.0.1", 30080)), node_port=30080)
     assert str(Shell(is_member=True).reach(target)) == "http://127.0.0.1:30080"
     redirects["127.98.0.1", 80] = 64080

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ctl.lib.errors import CtlError
-from ctl.verbs.read.wait import parse_goal
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.read.wait import parse_goal
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 CONDITIONS = [
     {"type": "Initialized", "status": "True"},

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.membership.cluster_info import read_shared, write_shared
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
-from ctl.local.state.wireguard import PROBE, check_kernel, ensure_key
+from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.wireguard import PROBE, check_kernel, ensure_key
 
 
 @pytest.mark.root

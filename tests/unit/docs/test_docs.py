@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from ctl import main
-from ctl.lib.parsing.cli import Command, Group
+from knarr.ctl import main
+from knarr.ctl.lib.parsing.cli import Command, Group
 
 ROOT = Path(__file__).resolve().parents[3]
 DIRECTORIES = (

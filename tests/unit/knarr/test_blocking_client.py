@@ -14,11 +14,11 @@ from typing import Any
 import grpc
 import pytest
 
+from knarr.protos.knarr import images_pb2 as pb
+from knarr.protos.knarr import images_pb2_grpc
 from knarr.rpc import blocking_connection
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
 from knarr.rpc.serving import new_server
-from protos.knarr import images_pb2 as pb
-from protos.knarr import images_pb2_grpc
 
 BIG = "x" * 300_000
 

@@ -7,8 +7,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from hypothesis import given
 from hypothesis import strategies as st
 
+from knarr.protos.knarr import images_pb2, images_plain_pb2
 from knarr.rpc.lite_protobuf import load_protos
-from protos.knarr import images_pb2, images_plain_pb2
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.linux import namespace
+from knarr.cri_runtime.linux import namespace
 from knarr.linux import constants as c
 from knarr.linux import mount
 from tests.support.forked import in_child

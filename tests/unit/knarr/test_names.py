@@ -13,16 +13,16 @@ import knarr
 ROOT = Path(__file__).resolve().parents[3]
 RELEASED = [
     ("knarr", "Client Cluster"),
-    ("control.client", "Client Informer WorkQueue errors"),
-    ("protos.k8s.core_v1_pb2", "Pod Service ConfigMap"),
-    ("protos.k8s.batch_v1_pb2", "CronJob"),
-    ("protos.etcd.rpc_pb2", "RangeRequest"),
-    ("protos.cri.runtime_pb2", "PodSandboxConfig"),
-    ("protos.knarr.cluster_pb2_grpc", "ClusterStub"),
-    ("protos.serving", "TLS add_flags configure_logging new_server run running"),
-    ("raftstore.client", "Client"),
-    ("raftstore.replicated", "Replicated ReplicatedDict ReplicatedList register wait_until_leader"),
-    ("ctl.lab.cluster", "Cluster"),
+    ("knarr.control.client", "Client Informer WorkQueue errors"),
+    ("knarr.protos.k8s.core_v1_pb2", "Pod Service ConfigMap"),
+    ("knarr.protos.k8s.batch_v1_pb2", "CronJob"),
+    ("knarr.protos.etcd.rpc_pb2", "RangeRequest"),
+    ("knarr.protos.cri.runtime_pb2", "PodSandboxConfig"),
+    ("knarr.protos.knarr.cluster_pb2_grpc", "ClusterStub"),
+    ("knarr.protos.serving", "TLS add_flags configure_logging new_server run running"),
+    ("knarr.raftstore.client", "Client"),
+    ("knarr.raftstore.replicated", "Replicated ReplicatedDict ReplicatedList register wait_until_leader"),
+    ("knarr.ctl.lab.cluster", "Cluster"),
 ]
 
 

@@ -9,7 +9,7 @@ from support import offload_rule
 from support.clocks import stopped_clock
 
 from knarr.concurrency import offload
-from protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
 
 def spin(seconds: float) -> threading.Thread:

@@ -29,7 +29,7 @@ def test_the_holder_is_found_by_protocol_address_and_port(kind: socket.SocketKin
 
 def test_the_registry_is_named_with_the_flag_that_moves_it(tmp_path: Path) -> None:
     port = free_port()
-    command = [sys.executable, "-m", "cri_runtime.registry", f"--root={tmp_path}", f"--listen=127.0.0.1:{port}"]
+    command = [sys.executable, "-m", "knarr.cri_runtime.registry", f"--root={tmp_path}", f"--listen=127.0.0.1:{port}"]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as registry:
         try:
             holder = until(lambda: find_holder(socket.IPPROTO_TCP, "127.0.0.1", port))

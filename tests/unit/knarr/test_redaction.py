@@ -69,7 +69,7 @@ def test_logs_at_any_level_contain_no_credentials(log_format: str, capsys: pytes
     configure_logging("store", log_format, "debug")
     block = hpack.Encoder().encode([("token", "hunter2.17"), ("authorization", "hunter2")])
     hpack.Decoder().decode(block)
-    logging.getLogger("raftstore.peers").debug("fetching", extra={"url": "http://a:hunter2@b"})
+    logging.getLogger("knarr.raftstore.peers").debug("fetching", extra={"url": "http://a:hunter2@b"})
     try:
         raise ValueError("bad answer of https://a:hunter2@b")
     except ValueError:

@@ -117,7 +117,9 @@ async def test_a_slow_server_is_waited_for(tmp_path: Path) -> None:
     assert connected.is_set()
 
 
-@pytest.mark.parametrize("module", ["raftstore", "cri_runtime", "cri_runtime.registry", "control apiserver", "proxy"])
+@pytest.mark.parametrize(
+    "module", ["raftstore", "cri_runtime", "knarr.cri_runtime.registry", "control apiserver", "proxy"]
+)
 def test_every_service_reports_its_version(module: str) -> None:
     result = subprocess.run([sys.executable, "-m", *module.split(), "--version"], capture_output=True, text=True)
     assert (result.returncode, result.stdout) == (0, f"knarr {release()}\n")

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from grpc_tools import protoc
 
-from control.api.serialization.scalars import DECODE, ENCODE
-from protos import jsonform
+from knarr.control.api.serialization.scalars import DECODE, ENCODE
+from knarr.protos import jsonform
 
 
 def table(directory: Path, body: str) -> str:

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from proxy.planning import balancer as module
-from proxy.planning.balancer import SUSPECT_S, Backend, Balancer, Policy
+from knarr.proxy.planning import balancer as module
+from knarr.proxy.planning.balancer import SUSPECT_S, Backend, Balancer, Policy
 
 POD_A, POD_B, POD_C = (Backend(f"10.244.0.{number}", 8080) for number in (2, 3, 4))
 

@@ -6,8 +6,8 @@ from copy import deepcopy
 
 from support.reservations import free_port
 
-from proxy.planning.services import Backend, Listener
-from proxy.userspace import dataplane, worker_pool
+from knarr.proxy.planning.services import Backend, Listener
+from knarr.proxy.userspace import dataplane, worker_pool
 
 
 async def test_a_listener_accepts_connections_once_its_status_is_reported():

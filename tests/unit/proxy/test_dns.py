@@ -14,15 +14,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.waiting import until_async
 
-from control.api.codec import from_json
+from knarr.control.api.codec import from_json
 from knarr.dns import upstream
 from knarr.dns.server import UDP_BYTES
 from knarr.dns.upstream import Upstream
-from protos.k8s.core_v1_pb2 import Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.dns.handover import Handover
-from proxy.dns.records import addresses_of_name, resolve
-from proxy.dns.server import Resolver, serving
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.dns.handover import Handover
+from knarr.proxy.dns.records import addresses_of_name, resolve
+from knarr.proxy.dns.server import Resolver, serving
 
 ZONE = "cluster.local"
 

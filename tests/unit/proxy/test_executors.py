@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 import pytest
 
 from knarr.network import ranges
-from proxy.executors import Executors, kernel_supports
-from proxy.kernel.table import KernelTable
-from proxy.planning.balancer import Backend, Balancer, Policy
-from proxy.planning.services import Listener
+from knarr.proxy.executors import Executors, kernel_supports
+from knarr.proxy.kernel.table import KernelTable
+from knarr.proxy.planning.balancer import Backend, Balancer, Policy
+from knarr.proxy.planning.services import Listener
 
 PODS = ranges.network("10.244.0.0/16")
 WEB = Listener("a", "web", "", "TCP", "10.96.0.10", 80, "ClusterIP", (Backend("10.244.0.2", 8080),))

@@ -9,10 +9,10 @@ from contextlib import ExitStack, contextmanager
 import pytest
 from google.protobuf import text_format
 
-from protos.k8s.core_v1_pb2 import Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.planning.services import count_ready, plan_listeners, plan_outside
-from proxy.userspace.health_ports import response
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.planning.services import count_ready, plan_listeners, plan_outside
+from knarr.proxy.userspace.health_ports import response
 
 WEB = """
 metadata { namespace: "default" name: "web" }
@@ -27,9 +27,9 @@ endpoints { addresses: "10.244.1.2" nodeName: "b" }
 """
 APPLY = """
 import json, sys
-from proxy.planning.balancer import Backend
-from proxy.kernel.table import KernelTable
-from proxy.planning.services import Listener
+from knarr.proxy.planning.balancer import Backend
+from knarr.proxy.kernel.table import KernelTable
+from knarr.proxy.planning.services import Listener
 table = KernelTable("knarr_pods_test", False, sys.argv[2:])
 table.place(["10.244.0.0/24"])
 wanted = json.loads(sys.argv[1])

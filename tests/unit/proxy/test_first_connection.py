@@ -8,12 +8,12 @@ from typing import Any
 from support.reservations import free_port
 from support.waiting import until_async
 
-from control.api import errors
-from control.api.codec import from_json
-from proxy import first_connection
-from proxy.first_connection import FirstConnections
-from proxy.planning.services import Backend, Listener
-from proxy.userspace import dataplane
+from knarr.control.api import errors
+from knarr.control.api.codec import from_json
+from knarr.proxy import first_connection
+from knarr.proxy.first_connection import FirstConnections
+from knarr.proxy.planning.services import Backend, Listener
+from knarr.proxy.userspace import dataplane
 
 
 def slice_of(*pods: str) -> Any:

@@ -8,7 +8,7 @@ from support.clocks import stopped_clock
 from support.waiting import run_ready_tasks
 
 from knarr.concurrency.tasks import cancel_and_wait
-from proxy.hosts.heartbeats import HEAD, SILENCE_S, FailureDetector, Heartbeats, View, decode, encode
+from knarr.proxy.hosts.heartbeats import HEAD, SILENCE_S, FailureDetector, Heartbeats, View, decode, encode
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 LATER = SILENCE_S + 1

@@ -12,13 +12,13 @@ import pytest
 
 from knarr.linux import nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
-from proxy.executors import Executors
-from proxy.kernel.nflog import FirstConnection, NoResponse, parse_packet
-from proxy.kernel.rules import BACKENDS, HAIRPIN, LISTENERS, OUTSIDE
-from proxy.kernel.table import KernelTable
-from proxy.planning.balancer import Backend
-from proxy.planning.services import Listener
-from proxy.userspace.dataplane import DataPlane
+from knarr.proxy.executors import Executors
+from knarr.proxy.kernel.nflog import FirstConnection, NoResponse, parse_packet
+from knarr.proxy.kernel.rules import BACKENDS, HAIRPIN, LISTENERS, OUTSIDE
+from knarr.proxy.kernel.table import KernelTable
+from knarr.proxy.planning.balancer import Backend
+from knarr.proxy.planning.services import Listener
+from knarr.proxy.userspace.dataplane import DataPlane
 
 WEB = Listener("a", "web", "", "TCP", "10.96.0.10", 80, "ClusterIP", (Backend("10.244.0.2", 8080),))
 

@@ -6,12 +6,12 @@ import pytest
 from google.protobuf import text_format
 
 from knarr.network import ranges
-from protos.k8s.core_v1_pb2 import Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.executors import kernel_supports
-from proxy.planning.balancer import Balancer
-from proxy.planning.multinode import LocalNode, plan_local_listeners
-from proxy.planning.services import Listener
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.executors import kernel_supports
+from knarr.proxy.planning.balancer import Balancer
+from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners
+from knarr.proxy.planning.services import Listener
 
 NODES = [
     LocalNode("a", "north", "10.244.0.0/24"),
@@ -70,7 +70,7 @@ def test_pods_of_each_node_get_their_own_backends(
 
 
 def test_a_thousand_nodes_without_pods_cost_two_plans(monkeypatch: pytest.MonkeyPatch) -> None:
-    import proxy.planning.multinode as module
+    import knarr.proxy.planning.multinode as module
 
     planned = []
     real = module.plan_listeners

@@ -14,15 +14,15 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from support.machines import has_wireguard
 from support.waiting import TIMEOUT_FACTOR
 
-from control.api.cluster.nodes import MACHINE
-from cri_runtime.linux.namespace import setns
+from knarr.control.api.cluster.nodes import MACHINE
+from knarr.cri_runtime.linux.namespace import setns
 from knarr.linux.constants import CLONE_NEWNET
-from protos.k8s.core_v1_pb2 import Node
-from proxy.hosts.lan import owner_of
-from proxy.hosts.nodes import split
-from proxy.hosts.pod_routes import Host as Machine
-from proxy.hosts.pod_routes import PodRoutes
-from proxy.hosts.wireguard import Key, Peer, peers_of
+from knarr.protos.k8s.core_v1_pb2 import Node
+from knarr.proxy.hosts.lan import owner_of
+from knarr.proxy.hosts.nodes import split
+from knarr.proxy.hosts.pod_routes import Host as Machine
+from knarr.proxy.hosts.pod_routes import PodRoutes
+from knarr.proxy.hosts.wireguard import Key, Peer, peers_of
 from tests.support.forked import in_child
 
 pytestmark = [pytest.mark.needs("ip"), pytest.mark.root]

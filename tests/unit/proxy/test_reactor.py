@@ -5,7 +5,7 @@ import select
 import socket
 from contextlib import ExitStack, closing
 
-from proxy.userspace.reactor import Reactor
+from knarr.proxy.userspace.reactor import Reactor
 
 
 def test_no_event_of_a_closed_socket_reaches_a_new_socket_with_the_same_descriptor():

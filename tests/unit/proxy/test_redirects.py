@@ -4,9 +4,9 @@ import socket
 
 import pytest
 
-from proxy.forwarded import find_blocked
-from proxy.userspace.conflicts import IN_USE, explain
-from proxy.userspace.redirects import OWN_PORTS, Redirects, candidates
+from knarr.proxy.forwarded import find_blocked
+from knarr.proxy.userspace.conflicts import IN_USE, explain
+from knarr.proxy.userspace.redirects import OWN_PORTS, Redirects, candidates
 
 
 @pytest.mark.parametrize(("port", "first"), [(80, 64080), (8080, 64080), (53, 64053), (64080, 64081)])

@@ -5,10 +5,10 @@ import pytest
 from google.protobuf import text_format
 from hypothesis import given
 
-from protos.k8s.core_v1_pb2 import Endpoints, Service
-from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.planning.balancer import Backend, Policy
-from proxy.planning.services import Place, plan_listeners, service_of
+from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.proxy.planning.balancer import Backend, Policy
+from knarr.proxy.planning.services import Place, plan_listeners, service_of
 
 
 def service(text):

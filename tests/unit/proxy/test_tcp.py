@@ -12,10 +12,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from proxy.planning.balancer import Backend, Balancer
-from proxy.userspace import sockets, tcp
-from proxy.userspace.reactor import Reactor
-from proxy.userspace.splice import Pipe, PipePool
+from knarr.proxy.planning.balancer import Backend, Balancer
+from knarr.proxy.userspace import sockets, tcp
+from knarr.proxy.userspace.reactor import Reactor
+from knarr.proxy.userspace.splice import Pipe, PipePool
 
 
 class Running:

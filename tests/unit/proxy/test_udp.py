@@ -7,10 +7,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from proxy.planning.balancer import Backend, Balancer
-from proxy.userspace.reactor import Reactor
-from proxy.userspace.tcp import DataPath
-from proxy.userspace.udp import DatagramListener, bind
+from knarr.proxy.planning.balancer import Backend, Balancer
+from knarr.proxy.userspace.reactor import Reactor
+from knarr.proxy.userspace.tcp import DataPath
+from knarr.proxy.userspace.udp import DatagramListener, bind
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import grpc
 import pytest
 from support.memory_fs import MemoryFS
 
-from protos.knarr import raft_pb2_grpc as rpc
+from knarr.protos.knarr import raft_pb2_grpc as rpc
 
 
 @pytest.fixture

@@ -9,14 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from jwt.utils import base64url_encode
 
-from protos.etcd.auth_pb2 import Permission
-from raftstore.auth import jwt, passwords
-from raftstore.auth.ranges import Ranges, interval
-from raftstore.auth.store import AuthStore
-from raftstore.auth.tokens import SimpleTokens
-from raftstore.errors import CannotSign, InvalidAuthManagement, OldAuthRevision, PermissionDenied, UserEmpty
-from raftstore.identity import ANONYMOUS, Identity
-from raftstore.mvcc.backend import Backend
+from knarr.protos.etcd.auth_pb2 import Permission
+from knarr.raftstore.auth import jwt, passwords
+from knarr.raftstore.auth.ranges import Ranges, interval
+from knarr.raftstore.auth.store import AuthStore
+from knarr.raftstore.auth.tokens import SimpleTokens
+from knarr.raftstore.errors import CannotSign, InvalidAuthManagement, OldAuthRevision, PermissionDenied, UserEmpty
+from knarr.raftstore.identity import ANONYMOUS, Identity
+from knarr.raftstore.mvcc.backend import Backend
 
 KEYS = st.binary(min_size=1, max_size=1).map(lambda key: bytes([key[0] % 8]))
 INTERVALS = st.tuples(KEYS, st.one_of(st.none(), KEYS))

@@ -6,8 +6,8 @@ import grpc
 import pytest
 from grpc.aio import AioRpcError, Metadata
 
-from raftstore.client import Client, errors
-from raftstore.server.errors import from_wire
+from knarr.raftstore.client import Client, errors
+from knarr.raftstore.server.errors import from_wire
 
 REFUSED = "failed to connect to all addresses; last error: connection refused"
 

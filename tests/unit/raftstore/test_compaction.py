@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.command import Kind
-from raftstore.config import Config
-from raftstore.errors import Compacted
-from raftstore.member import open_member
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.command import Kind
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import Compacted
+from knarr.raftstore.member import open_member
 
 
 async def test_other_requests_are_served_during_a_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

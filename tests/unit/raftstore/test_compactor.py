@@ -1,7 +1,7 @@
 """Automatic compaction policies, and the identification of corrupt members."""
 
-from raftstore.compactor import ByRevision, Periodic
-from raftstore.corruption import Report, suspects
+from knarr.raftstore.compactor import ByRevision, Periodic
+from knarr.raftstore.corruption import Report, suspects
 
 
 def test_periodic_keeps_what_is_younger_than_the_retention() -> None:

@@ -7,9 +7,9 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.knarr import raft_pb2 as pb
-from protos.knarr import raft_pb2_grpc as rpc
-from raftstore.server import corruption_check
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.protos.knarr import raft_pb2_grpc as rpc
+from knarr.raftstore.server import corruption_check
 
 
 class Silent(rpc.RaftServicer):

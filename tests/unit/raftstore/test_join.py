@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from protos.etcd.rpc_pb2 import Member
-from protos.knarr import raft_pb2 as pb
-from protos.knarr import raft_pb2_grpc as rpc
-from raftstore.config import Config
-from raftstore.errors import JoinRefused
-from raftstore.join import find_identity
-from raftstore.wal.wal import Identity
+from knarr.protos.etcd.rpc_pb2 import Member
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.protos.knarr import raft_pb2_grpc as rpc
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import JoinRefused
+from knarr.raftstore.join import find_identity
+from knarr.raftstore.wal.wal import Identity
 
 URL = "http://127.0.0.1:1"
 """The URL of the member that joins."""

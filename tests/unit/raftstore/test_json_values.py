@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftstore.server.json_values import JsonValues
+from knarr.raftstore.server.json_values import JsonValues
 
 strings = st.text(alphabet='a"\\{}[] é\n', max_size=5)
 objects = st.dictionaries(

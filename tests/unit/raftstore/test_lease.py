@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from protos.etcd import rpc_pb2
-from protos.etcd.rpc_pb2 import LeaseCheckpoint
-from raftstore import limits
-from raftstore.command import Kind
-from raftstore.config import Config
-from raftstore.errors import LeaderChanged, LeaseExists, LeaseNotFound
-from raftstore.lease import Deadlines, Lessor, due_checkpoints
-from raftstore.leaseclock import LeaseClock
-from raftstore.limits import LEASE_REVOCATIONS_MAX
-from raftstore.member import open_member
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.store import Store
-from raftstore.server.forward import serve_forwarded
+from knarr.protos.etcd import rpc_pb2
+from knarr.protos.etcd.rpc_pb2 import LeaseCheckpoint
+from knarr.raftstore import limits
+from knarr.raftstore.command import Kind
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import LeaderChanged, LeaseExists, LeaseNotFound
+from knarr.raftstore.lease import Deadlines, Lessor, due_checkpoints
+from knarr.raftstore.leaseclock import LeaseClock
+from knarr.raftstore.limits import LEASE_REVOCATIONS_MAX
+from knarr.raftstore.member import open_member
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.store import Store
+from knarr.raftstore.server.forward import serve_forwarded
 
 
 @pytest.fixture

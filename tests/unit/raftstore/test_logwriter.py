@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from raftstore import logwriter
-from raftstore.errors import DiskFull
-from raftstore.logwriter import LogWriter
-from raftstore.raft.types import Entry
+from knarr.raftstore import logwriter
+from knarr.raftstore.errors import DiskFull
+from knarr.raftstore.logwriter import LogWriter
+from knarr.raftstore.raft.types import Entry
 
 
 class Log:

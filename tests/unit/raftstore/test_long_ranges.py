@@ -9,18 +9,18 @@ from typing import Any
 import grpc
 import pytest
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd import rpc_pb2_grpc as rpc
-from raftstore.command import Kind
-from raftstore.config import Config
-from raftstore.errors import Compacted
-from raftstore.member import Member, open_member
-from raftstore.mvcc import range as ranges
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.range import is_long, read_range, read_slices
-from raftstore.mvcc.store import Store
-from raftstore.server import kv
-from raftstore.server.serve import client_server
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd import rpc_pb2_grpc as rpc
+from knarr.raftstore.command import Kind
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import Compacted
+from knarr.raftstore.member import Member, open_member
+from knarr.raftstore.mvcc import range as ranges
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.range import is_long, read_range, read_slices
+from knarr.raftstore.mvcc.store import Store
+from knarr.raftstore.server import kv
+from knarr.raftstore.server.serve import client_server
 
 KEYS = 300
 

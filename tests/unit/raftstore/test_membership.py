@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.errors import MemberNotFound
-from raftstore.membership import Membership, cluster_id, encode_context, member_id, proposer_of
-from raftstore.mvcc.backend import Backend
-from raftstore.raft.confchange import Change, ChangeType, ConfChange
-from raftstore.raft.types import ConfState
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.errors import MemberNotFound
+from knarr.raftstore.membership import Membership, cluster_id, encode_context, member_id, proposer_of
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.raft.confchange import Change, ChangeType, ConfChange
+from knarr.raftstore.raft.types import ConfState
 
 
 @pytest.fixture

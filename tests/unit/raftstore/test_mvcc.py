@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from raftstore.errors import InvariantBroken
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.index import KeyIndex
-from raftstore.mvcc.revision import Rev, from_key, is_tombstone, main_of, pack, to_key
-from raftstore.mvcc.sorted_keys import SortedKeys
-from raftstore.mvcc.store import Store
+from knarr.raftstore.errors import InvariantBroken
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.index import KeyIndex
+from knarr.raftstore.mvcc.revision import Rev, from_key, is_tombstone, main_of, pack, to_key
+from knarr.raftstore.mvcc.sorted_keys import SortedKeys
+from knarr.raftstore.mvcc.store import Store
 
 
 @pytest.fixture

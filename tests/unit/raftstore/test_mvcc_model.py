@@ -9,11 +9,11 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from protos.etcd.kv_pb2 import KeyValue
-from raftstore.errors import Compacted, FutureRevision
-from raftstore.mvcc import store as mvcc
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.store import Store
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.raftstore.errors import Compacted, FutureRevision
+from knarr.raftstore.mvcc import store as mvcc
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.store import Store
 
 keys = st.sampled_from([b"\0", b"a", b"a\0", b"ab", b"b", b"\xff", b"x" * 600])
 ends = st.sampled_from([b"", b"\0", b"b", b"\xff", b"a"])

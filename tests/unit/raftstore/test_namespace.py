@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore.client import compare_mod, op_delete, op_put, op_range
-from raftstore.namespace import NO_END, Namespace, prefix_end
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore.client import compare_mod, op_delete, op_put, op_range
+from knarr.raftstore.namespace import NO_END, Namespace, prefix_end
 
 SPACE = Namespace(b"/a")
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from knarr.linux import compat
-from protos.etcd.rpc_pb2 import TxnRequest
-from raftstore.__main__ import config_from, parser
-from raftstore.command import Kind
-from raftstore.member import open_member
+from knarr.protos.etcd.rpc_pb2 import TxnRequest
+from knarr.raftstore.__main__ import config_from, parser
+from knarr.raftstore.command import Kind
+from knarr.raftstore.member import open_member
 
 
 @pytest.mark.parametrize("is_synced", [True, False])

@@ -8,15 +8,15 @@ from typing import IO, Any
 import pytest
 from support.reservations import free_port
 
-from protos.knarr import raft_pb2 as pb
-from protos.knarr import raft_pb2_grpc as rpc
-from protos.knarr.raft_pb2 import Identity
-from raftstore import peers
-from raftstore.config import Config
-from raftstore.peers import Link, LinkContext
-from raftstore.raft.message import MsgSnap
-from raftstore.raft.types import ConfState, Snapshot
-from raftstore.server.peer import _receive
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.protos.knarr import raft_pb2_grpc as rpc
+from knarr.protos.knarr.raft_pb2 import Identity
+from knarr.raftstore import peers
+from knarr.raftstore.config import Config
+from knarr.raftstore.peers import Link, LinkContext
+from knarr.raftstore.raft.message import MsgSnap
+from knarr.raftstore.raft.types import ConfState, Snapshot
+from knarr.raftstore.server.peer import _receive
 
 SNAPSHOT = MsgSnap(2, 1, 1, Snapshot(5, 1, ConfState(frozenset({1, 2}))))
 BYTES = 8 << 20

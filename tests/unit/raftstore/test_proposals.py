@@ -6,16 +6,16 @@ from typing import Any
 
 import pytest
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore import command, limits
-from raftstore.command import Kind
-from raftstore.config import Config
-from raftstore.errors import LeaderChanged, RequestTimeout, Stopped, TooLarge
-from raftstore.identity import ANONYMOUS
-from raftstore.proposals import Proposals
-from raftstore.raft.errors import ProposalDropped
-from raftstore.raft.message import MsgProp
-from raftstore.raft.types import EntryKind
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore import command, limits
+from knarr.raftstore.command import Kind
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import LeaderChanged, RequestTimeout, Stopped, TooLarge
+from knarr.raftstore.identity import ANONYMOUS
+from knarr.raftstore.proposals import Proposals
+from knarr.raftstore.raft.errors import ProposalDropped
+from knarr.raftstore.raft.message import MsgProp
+from knarr.raftstore.raft.types import EntryKind
 
 
 class Core:

@@ -4,9 +4,9 @@ from asyncio import Future
 
 import pytest
 
-from raftstore.errors import NoLeader, RequestTimeout
-from raftstore.raft.types import ReadState
-from raftstore.reads import Reads
+from knarr.raftstore.errors import NoLeader, RequestTimeout
+from knarr.raftstore.raft.types import ReadState
+from knarr.raftstore.reads import Reads
 
 
 def no_leader(context: int) -> int | None:

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from protos.etcd import rpc_pb2 as pb
-from protos.knarr import raft_pb2
-from raftstore import snapshot
-from raftstore.command import Kind
-from raftstore.config import Config
-from raftstore.member import Member, open_member
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.knarr import raft_pb2
+from knarr.raftstore import snapshot
+from knarr.raftstore.command import Kind
+from knarr.raftstore.config import Config
+from knarr.raftstore.member import Member, open_member
 
 
 async def make_snapshots(member: Member, directory: Path, count: int) -> list[Path]:

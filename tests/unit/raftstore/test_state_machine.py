@@ -7,18 +7,18 @@ from typing import Any
 
 import pytest
 
-from protos.etcd import rpc_pb2 as pb
-from protos.etcd.kv_pb2 import KeyValue
-from raftstore import command, errors
-from raftstore.auth.tokens import SimpleTokens
-from raftstore.client import compare_version, op_delete, op_put, op_range
-from raftstore.command import Kind
-from raftstore.identity import ANONYMOUS
-from raftstore.mvcc import digest
-from raftstore.mvcc import store as mvcc
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.revision import Rev
-from raftstore.state_machine import StateMachine
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.protos.etcd.kv_pb2 import KeyValue
+from knarr.raftstore import command, errors
+from knarr.raftstore.auth.tokens import SimpleTokens
+from knarr.raftstore.client import compare_version, op_delete, op_put, op_range
+from knarr.raftstore.command import Kind
+from knarr.raftstore.identity import ANONYMOUS
+from knarr.raftstore.mvcc import digest
+from knarr.raftstore.mvcc import store as mvcc
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.revision import Rev
+from knarr.raftstore.state_machine import StateMachine
 
 
 def random_commands(seed: int, count: int) -> list[bytes]:

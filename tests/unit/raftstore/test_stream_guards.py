@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from support.clocks import run_in_virtual_time
 
-from raftstore.errors import NoLeader
-from raftstore.server.stream_guards import while_leader_known
+from knarr.raftstore.errors import NoLeader
+from knarr.raftstore.server.stream_guards import while_leader_known
 
 
 def test_a_stream_survives_an_election_but_not_three_timeouts() -> None:

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from support.clocks import run_in_virtual_time
 
-from raftstore import ticker
-from raftstore.ticker import Ticker
+from knarr.raftstore import ticker
+from knarr.raftstore.ticker import Ticker
 
 
 @pytest.mark.parametrize(

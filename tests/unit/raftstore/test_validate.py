@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protos.etcd import rpc_pb2 as pb
-from raftstore import errors, validate
-from raftstore.client import op_delete, op_put, op_range
+from knarr.protos.etcd import rpc_pb2 as pb
+from knarr.raftstore import errors, validate
+from knarr.raftstore.client import op_delete, op_put, op_range
 
 
 def nested(*success: pb.RequestOp, failure: tuple[pb.RequestOp, ...] = ()) -> pb.RequestOp:

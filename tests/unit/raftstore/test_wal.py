@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from raftstore.errors import StorageError
-from raftstore.raft.types import Entry, EntryKind, HardState
-from raftstore.wal.fs import OSFS
-from raftstore.wal.record import Kind, encode_batch, entry_payload, scan_segment
-from raftstore.wal.wal import Identity, Recovered, Wal
+from knarr.raftstore.errors import StorageError
+from knarr.raftstore.raft.types import Entry, EntryKind, HardState
+from knarr.raftstore.wal.fs import OSFS
+from knarr.raftstore.wal.record import Kind, encode_batch, entry_payload, scan_segment
+from knarr.raftstore.wal.wal import Identity, Recovered, Wal
 
 IDENTITY = Identity(cluster_id=7, member_id=1)
 DIRECTORY = Path("/wal")

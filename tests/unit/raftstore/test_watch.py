@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from protos.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from raftstore.config import Config
-from raftstore.member import open_member
-from raftstore.mvcc.backend import Backend
-from raftstore.mvcc.store import Store
-from raftstore.server import watch as service
-from raftstore.watch import EncodedEvents, Watcher, WatchHub, is_empty_range
+from knarr.protos.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from knarr.raftstore.config import Config
+from knarr.raftstore.member import open_member
+from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.mvcc.store import Store
+from knarr.raftstore.server import watch as service
+from knarr.raftstore.watch import EncodedEvents, Watcher, WatchHub, is_empty_range
 
 
 class SlowSink:

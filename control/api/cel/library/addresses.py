@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from urllib.parse import parse_qs, quote, unquote_to_bytes
 
-from control.api.cel.budget import spend
-from control.api.cel.overloads import define, defines, scan, succeeds
-from control.api.cel.values import value_class
+from knarr.control.api.cel.budget import spend
+from knarr.control.api.cel.overloads import define, defines, scan, succeeds
+from knarr.control.api.cel.values import value_class
 
 URL = re.compile(
     r"""(?:(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*+):|(?=/|\*$))

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from control.api.cel.overloads import define
-from control.api.cel.values import value_class
+from knarr.control.api.cel.overloads import define
+from knarr.control.api.cel.values import value_class
 
 PREFIX = "kubernetes.authorization"
 CHECK_COST = 350_000

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import Any
 
-from control.api.cel.budget import spend
-from control.api.cel.library.addresses import url
-from control.api.cel.overloads import define, defines, scan, succeeds
-from control.api.cel.values import INT_MAX, INT_MIN, NONE, Optional, value_class
-from control.api.checks import names
-from control.api.checks.string_formats import has_format
-from control.api.formats import quantity, semver
+from knarr.control.api.cel.budget import spend
+from knarr.control.api.cel.library.addresses import url
+from knarr.control.api.cel.overloads import define, defines, scan, succeeds
+from knarr.control.api.cel.values import INT_MAX, INT_MIN, NONE, Optional, value_class
+from knarr.control.api.checks import names
+from knarr.control.api.checks.string_formats import has_format
+from knarr.control.api.formats import quantity, semver
 
 TEXT_MAX = 1000
 """The maximum length of a quantity or version. Longer input would be slow to parse."""

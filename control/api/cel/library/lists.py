@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from typing import Any
 
-from control.api.cel.budget import spend
-from control.api.cel.library.standard import NUMBERS, ORDERED
-from control.api.cel.overloads import define, defines, first
-from control.api.cel.values import (
+from knarr.control.api.cel.budget import spend
+from knarr.control.api.cel.library.standard import NUMBERS, ORDERED
+from knarr.control.api.cel.overloads import define, defines, first
+from knarr.control.api.cel.values import (
     NONE,
     TYPE_NAMES,
     Duration,

@@ -8,9 +8,9 @@ from decimal import Decimal
 from itertools import product
 from typing import Any
 
-from control.api.cel.budget import spend
-from control.api.cel.overloads import define, defines, scan
-from control.api.cel.values import (
+from knarr.control.api.cel.budget import spend
+from knarr.control.api.cel.overloads import define, defines, scan
+from knarr.control.api.cel.values import (
     INT_MAX,
     INT_MIN,
     NONE,

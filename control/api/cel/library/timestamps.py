@@ -6,10 +6,10 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
-from control.api.cel.library.standard import quotient
-from control.api.cel.overloads import define, defines
-from control.api.cel.values import SECOND, Duration, Timestamp
-from control.api.formats import times
+from knarr.control.api.cel.library.standard import quotient
+from knarr.control.api.cel.overloads import define, defines
+from knarr.control.api.cel.values import SECOND, Duration, Timestamp
+from knarr.control.api.formats import times
 from knarr.formats.units import parse_duration
 
 TEXT_MAX = 1000

@@ -8,8 +8,8 @@ transition period after its threshold was last met, so that it does not flap.
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from control.kubelet.config.settings import EvictionPolicy
-from control.kubelet.config.thresholds import SIGNALS, Threshold
+from knarr.control.kubelet.config.settings import EvictionPolicy
+from knarr.control.kubelet.config.thresholds import SIGNALS, Threshold
 
 
 @dataclass(frozen=True)

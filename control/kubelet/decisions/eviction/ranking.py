@@ -8,15 +8,15 @@ people and programs search for them.
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from control.api.formats import quantity
-from control.api.pods import resources
-from control.api.pods.staticpods import is_static
-from control.kubelet.config.thresholds import MEMORY, SIGNALS, Threshold
-from control.kubelet.decisions.eviction.pressure import Levels, required_available
-from control.kubelet.decisions.eviction.usage import PodUsage
-from control.kubelet.decisions.qos import qos_class
-from control.scheduler.taints import MEMORY_PRESSURE, tolerated
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.formats import quantity
+from knarr.control.api.pods import resources
+from knarr.control.api.pods.staticpods import is_static
+from knarr.control.kubelet.config.thresholds import MEMORY, SIGNALS, Threshold
+from knarr.control.kubelet.decisions.eviction.pressure import Levels, required_available
+from knarr.control.kubelet.decisions.eviction.usage import PodUsage
+from knarr.control.kubelet.decisions.qos import qos_class
+from knarr.control.scheduler.taints import MEMORY_PRESSURE, tolerated
+from knarr.protos.k8s import core_v1_pb2 as core
 
 EVICTED = "Evicted"
 SYSTEM_CRITICAL = 2_000_000_000

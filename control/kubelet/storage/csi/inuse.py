@@ -5,9 +5,9 @@ import json
 import logging
 from pathlib import Path
 
-from control.api.storage.attachments import name_on_node
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.storage.attachments import name_on_node
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 

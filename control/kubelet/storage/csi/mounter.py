@@ -17,14 +17,15 @@ from typing import Any
 
 import grpc
 
-from control.api.formats import quantity
-from control.api.storage.attachments import attachment_name, needs_attachment
-from control.client import Client, errors
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.storage.csi.inuse import VolumesInUseReporter
-from control.kubelet.storage.csi.ownership import applies_fs_group, group_of, set_volume_ownership
-from control.kubelet.storage.csi.plugins import Driver, Plugins
-from control.kubelet.storage.csi.requests import (
+from knarr.concurrency.tasks import in_thread
+from knarr.control.api.formats import quantity
+from knarr.control.api.storage.attachments import attachment_name, needs_attachment
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.storage.csi.inuse import VolumesInUseReporter
+from knarr.control.kubelet.storage.csi.ownership import applies_fs_group, group_of, set_volume_ownership
+from knarr.control.kubelet.storage.csi.plugins import Driver, Plugins
+from knarr.control.kubelet.storage.csi.requests import (
     VolumeSpec,
     capability,
     context,
@@ -32,15 +33,14 @@ from control.kubelet.storage.csi.requests import (
     token_text,
     volume_specs,
 )
-from control.kubelet.storage.mounts import is_mounted
-from control.kubelet.storage.records import read_record, write_record
-from control.kubelet.storage.tokenrequests import request_token
-from knarr.concurrency.tasks import in_thread
+from knarr.control.kubelet.storage.mounts import is_mounted
+from knarr.control.kubelet.storage.records import read_record, write_record
+from knarr.control.kubelet.storage.tokenrequests import request_token
+from knarr.protos.csi import csi_pb2 as csi
+from knarr.protos.csi.csi_pb2_grpc import NodeStub
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, VolumeAttachment
 from knarr.rpc.serving import open_channel
-from protos.csi import csi_pb2 as csi
-from protos.csi.csi_pb2_grpc import NodeStub
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver, VolumeAttachment
 
 log = logging.getLogger(__name__)
 

@@ -7,10 +7,10 @@ import os
 import stat
 from pathlib import Path
 
-from control.kubelet.storage.csi.requests import VolumeSpec
+from knarr.control.kubelet.storage.csi.requests import VolumeSpec
 from knarr.linux.privileges import PRIVILEGES
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
 FILE_MODE, DIR_MODE = 0o660, stat.S_ISGID | 0o770
 """The group's minimum permissions. New files in a directory inherit the group."""

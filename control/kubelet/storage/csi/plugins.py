@@ -15,16 +15,16 @@ from pathlib import Path
 
 import grpc
 
-from control.api import meta
-from control.client import Client, errors
-from control.kubelet.decisions.hostpaths import relocate
+from knarr.control.api import meta
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.decisions.hostpaths import relocate
+from knarr.protos.csi import csi_pb2 as csi
+from knarr.protos.csi import registration_pb2 as registration
+from knarr.protos.csi.csi_pb2_grpc import NodeStub
+from knarr.protos.csi.registration_pb2_grpc import RegistrationStub
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSINode, CSINodeDriver
 from knarr.rpc.serving import open_channel
-from protos.csi import csi_pb2 as csi
-from protos.csi import registration_pb2 as registration
-from protos.csi.csi_pb2_grpc import NodeStub
-from protos.csi.registration_pb2_grpc import RegistrationStub
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSINode, CSINodeDriver
 
 log = logging.getLogger(__name__)
 
@@ -108,7 +108,7 @@ class Plugins:
 
     async def _delete_stale_slices(self) -> None:
         """Delete the ResourceSlices of drivers that are gone, so that no pod is scheduled to their devices."""
-        from protos.k8s.resource_v1_pb2 import ResourceSlice
+        from knarr.protos.k8s.resource_v1_pb2 import ResourceSlice
 
         self._wipe_at = math.inf
         try:

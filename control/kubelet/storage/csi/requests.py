@@ -8,11 +8,11 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from control.api.formats import quantity, times
-from control.api.storage import claims
-from protos.csi import csi_pb2 as csi
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.authentication_v1_pb2 import TokenRequestStatus
+from knarr.control.api.formats import quantity, times
+from knarr.control.api.storage import claims
+from knarr.protos.csi import csi_pb2 as csi
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.authentication_v1_pb2 import TokenRequestStatus
 
 Mode = csi.VolumeCapability.AccessMode
 MODES = {

@@ -9,13 +9,13 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO, BinaryIO, cast
 
-from cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext
-from cri_runtime.engine.build.buildkit.filesync import is_directory, is_special, parse_entry
-from cri_runtime.images.layers.layer import LayerReader
-from cri_runtime.images.layers.tree import Tree
-from cri_runtime.images.layers.unpack import unpack
-from cri_runtime.images.layers.validation import names_of
-from protos.buildkit import buildkit_pb2 as bk
+from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext
+from knarr.cri_runtime.engine.build.buildkit.filesync import is_directory, is_special, parse_entry
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.tree import Tree
+from knarr.cri_runtime.images.layers.unpack import unpack
+from knarr.cri_runtime.images.layers.validation import names_of
+from knarr.protos.buildkit import buildkit_pb2 as bk
 
 _LENGTH = struct.Struct("<I")
 _BLOCK_BYTES = 4096

@@ -18,21 +18,21 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from cri_runtime.engine.build import cache
-from cri_runtime.engine.build.buildkit import options, remotes, session, support
-from cri_runtime.engine.build.buildkit.exporters import Exporters
-from cri_runtime.engine.build.buildkit.frontend import DockerfileError, Frontend
-from cri_runtime.engine.build.buildkit.progress import Feed, error_message
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported
-from cri_runtime.images.errors import ImageError
-from cri_runtime.images.oci.manifest import Platform
-from cri_runtime.linux.binfmt import architectures
 from knarr.concurrency.tasks import gather
+from knarr.cri_runtime.engine.build import cache
+from knarr.cri_runtime.engine.build.buildkit import options, remotes, session, support
+from knarr.cri_runtime.engine.build.buildkit.exporters import Exporters
+from knarr.cri_runtime.engine.build.buildkit.frontend import DockerfileError, Frontend
+from knarr.cri_runtime.engine.build.buildkit.progress import Feed, error_message
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported
+from knarr.cri_runtime.images.errors import ImageError
+from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.linux.binfmt import architectures
+from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.http2 import Aborted, Call
 from knarr.rpc.serving import new_server
-from protos.buildkit import buildkit_pb2 as bk
-from protos.knarr import images_pb2 as pb
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

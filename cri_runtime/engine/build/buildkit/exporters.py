@@ -3,17 +3,17 @@
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, ExitStack, aclosing
 
-from cri_runtime.engine.build.builder import spool_stream, temporary_tag
-from cri_runtime.engine.build.buildkit import filesync
-from cri_runtime.engine.build.buildkit.progress import Feed
-from cri_runtime.engine.build.buildkit.session import Session
-from cri_runtime.engine.build.buildkit.support import TRUE, check_exporter
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import Unsupported
-from cri_runtime.engine.images.names import publish_tags
-from cri_runtime.images.oci.reference import normalize
-from protos.buildkit import buildkit_pb2 as bk
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.engine.build.builder import spool_stream, temporary_tag
+from knarr.cri_runtime.engine.build.buildkit import filesync
+from knarr.cri_runtime.engine.build.buildkit.progress import Feed
+from knarr.cri_runtime.engine.build.buildkit.session import Session
+from knarr.cri_runtime.engine.build.buildkit.support import TRUE, check_exporter
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import Unsupported
+from knarr.cri_runtime.engine.images.names import publish_tags
+from knarr.cri_runtime.images.oci.reference import normalize
+from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.knarr import images_pb2 as pb
 
 _IMAGES = ("moby", "image")
 _FILES = {"local": "exporting to client directory", "tar": "exporting to client tarball"}

@@ -11,13 +11,13 @@ from typing import IO, BinaryIO, cast
 
 import grpc
 
-from cri_runtime.build.context.packing import CHUNK_BYTES
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.parser import BYTES_MAX
-from cri_runtime.engine.build.buildkit.session import Session
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build.context.packing import CHUNK_BYTES
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.parser import BYTES_MAX
+from knarr.cri_runtime.engine.build.buildkit.session import Session
+from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.rpc.http2.channel import Stream
-from protos.buildkit import buildkit_pb2 as bk
 
 # The bits of Go's fs.FileMode.
 _DIRECTORY, _SYMLINK = 1 << 31, 1 << 27
@@ -200,8 +200,8 @@ async def end_call(stream: Stream) -> None:
 
 def decompress(archive: IO[bytes], target: IO[bytes]) -> None:
     """Decompress an archive to ``target``. Blocks. Raises ImageError, OSError."""
-    from cri_runtime.build.archives import decompress
-    from cri_runtime.images.layers.layer import LayerReader
+    from knarr.cri_runtime.build.archives import decompress
+    from knarr.cri_runtime.images.layers.layer import LayerReader
 
     archive.seek(0)
     with LayerReader(decompress(cast(BinaryIO, archive))) as reader:

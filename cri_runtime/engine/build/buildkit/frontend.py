@@ -11,27 +11,27 @@ from pathlib import Path
 from typing import IO
 from urllib.parse import urlsplit
 
-from cri_runtime.build import parser
-from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
-from cri_runtime.build.context_cache import CachedContext, ContextCache
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.instructions import read
-from cri_runtime.build.plan import plan_build
-from cri_runtime.engine.build import builder
-from cri_runtime.engine.build.buildkit import filesync, session
-from cri_runtime.engine.build.buildkit.context_update import ContextUpdate
-from cri_runtime.engine.build.buildkit.inputs import EVERYTHING, BuildInputs
-from cri_runtime.engine.build.buildkit.options import IMAGE
-from cri_runtime.engine.build.buildkit.progress import Feed, InstructionProgress, Step, error_message
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import EngineError
-from cri_runtime.images.oci.manifest import ImageConfig, Platform, parse_config
-from cri_runtime.images.oci.reference import Reference, normalize
 from knarr.concurrency.tasks import gather, in_thread
+from knarr.cri_runtime.build import parser
+from knarr.cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
+from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.instructions import read
+from knarr.cri_runtime.build.plan import plan_build
+from knarr.cri_runtime.engine.build import builder
+from knarr.cri_runtime.engine.build.buildkit import filesync, session
+from knarr.cri_runtime.engine.build.buildkit.context_update import ContextUpdate
+from knarr.cri_runtime.engine.build.buildkit.inputs import EVERYTHING, BuildInputs
+from knarr.cri_runtime.engine.build.buildkit.options import IMAGE
+from knarr.cri_runtime.engine.build.buildkit.progress import Feed, InstructionProgress, Step, error_message
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import EngineError
+from knarr.cri_runtime.images.oci.manifest import ImageConfig, Platform, parse_config
+from knarr.cri_runtime.images.oci.reference import Reference, normalize
 from knarr.formats.redaction import redact
+from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
-from protos.buildkit import buildkit_pb2 as bk
-from protos.knarr import images_pb2 as pb
 
 _AT_LINE = re.compile(r"Dockerfile:(\d+): (.*)", re.DOTALL)
 _UPLOADS = "buildkit-session"

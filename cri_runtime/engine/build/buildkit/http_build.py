@@ -7,16 +7,16 @@ from contextlib import AsyncExitStack
 
 import grpc
 
-from cri_runtime.engine.build.builder import Send
-from cri_runtime.engine.build.buildkit import session
-from cri_runtime.engine.build.buildkit.exporters import Exporters
-from cri_runtime.engine.build.buildkit.frontend import Frontend
-from cri_runtime.engine.build.buildkit.progress import Feed, error_message
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import EngineError
-from cri_runtime.engine.model.request_types import BuildOutput
-from protos.buildkit import buildkit_pb2 as bk
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.engine.build.builder import Send
+from knarr.cri_runtime.engine.build.buildkit import session
+from knarr.cri_runtime.engine.build.buildkit.exporters import Exporters
+from knarr.cri_runtime.engine.build.buildkit.frontend import Frontend
+from knarr.cri_runtime.engine.build.buildkit.progress import Feed, error_message
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import EngineError
+from knarr.cri_runtime.engine.model.request_types import BuildOutput
+from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.knarr import images_pb2 as pb
 
 _FROM_SESSION = "client-session"
 

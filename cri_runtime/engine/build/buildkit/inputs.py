@@ -9,12 +9,12 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from cri_runtime.build.context.remote import is_url
-from cri_runtime.build.git import parse_repository
-from cri_runtime.build.instructions import read_triggers
-from cri_runtime.build.plan import Plan
-from cri_runtime.build.state import Action, CopyFiles, RunCommand, StageState, apply, begin
-from cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.build.context.remote import is_url
+from knarr.cri_runtime.build.git import parse_repository
+from knarr.cri_runtime.build.instructions import read_triggers
+from knarr.cri_runtime.build.plan import Plan
+from knarr.cri_runtime.build.state import Action, CopyFiles, RunCommand, StageState, apply, begin
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
 
 EVERYTHING = "."
 _PLAIN_PATH = re.compile(r"(?!.*\*\*)[\w./*?@+=,-]+")

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from hashlib import sha256
 
-from cri_runtime.engine.errors import BadRequest, Unsupported
 from knarr.containers.image_names import base_name
-from protos.buildkit import buildkit_pb2 as bk
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.engine.errors import BadRequest, Unsupported
+from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.knarr import images_pb2 as pb
 
 IMAGE = "docker-image://"
 NO_LLB = "this engine builds Dockerfiles only, not raw LLB: create a builder with 'docker buildx create' for this build"

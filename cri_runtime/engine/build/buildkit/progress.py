@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager
 
 from knarr.formats.redaction import redact
+from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import failure_of
-from protos.buildkit import buildkit_pb2 as bk
-from protos.knarr import images_pb2 as pb
 
 CANCELLED = "context canceled"
 """Clients show a step with this error as CANCELED."""

@@ -5,13 +5,13 @@ buildx does so for ``-f URL``, and to look for a policy in a remote context.
 
 from contextlib import ExitStack
 
-from cri_runtime.engine.build import builder
-from cri_runtime.engine.build.buildkit import filesync
-from cri_runtime.engine.build.buildkit.options import NO_LLB
-from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import NotFound, Unsupported
 from knarr.concurrency.tasks import in_thread
-from protos.buildkit import buildkit_pb2 as bk
+from knarr.cri_runtime.engine.build import builder
+from knarr.cri_runtime.engine.build.buildkit import filesync
+from knarr.cri_runtime.engine.build.buildkit.options import NO_LLB
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import NotFound, Unsupported
+from knarr.protos.buildkit import buildkit_pb2 as bk
 
 CAPABILITIES = (
     *("constraints", "platform", "meta.description", "meta.exportcache", "file.base", "source.http", "source.git"),

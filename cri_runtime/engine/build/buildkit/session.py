@@ -12,12 +12,12 @@ from urllib.parse import quote_plus
 import grpc
 from google.protobuf.message import Message
 
-from cri_runtime.engine.errors import BadRequest
 from knarr.concurrency.tasks import gather
+from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.http2.channel import PING_INTERVAL_S, PING_TIMEOUT_S, Channel, Stream
 from knarr.rpc.http2.client_connection import ClientConnection
-from protos.buildkit import buildkit_pb2 as bk
-from protos.knarr import images_pb2 as pb
 
 ID_HEADER = "x-docker-expose-session-uuid"
 KEY_HEADER = "x-docker-expose-session-sharedkey"

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from cri_runtime.engine.errors import Unsupported
-from protos.buildkit import buildkit_pb2 as bk
+from knarr.cri_runtime.engine.errors import Unsupported
+from knarr.protos.buildkit import buildkit_pb2 as bk
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -3,13 +3,13 @@
 Tests pass an object with fake facts to a check instead.
 """
 
-from ctl.local.doctor.facts.cluster import Certificate, Cluster
-from ctl.local.doctor.facts.disk import Disk, DiskAndClock
-from ctl.local.doctor.facts.host_platform import Platform
-from ctl.local.doctor.facts.kernel import LOGIND, PROC, SYS, Cgroups
-from ctl.local.doctor.facts.limits import Limits
-from ctl.local.doctor.facts.network import CNI, Network
-from ctl.local.doctor.facts.parsing import FactUnavailable, Mount, mount_of, parse_config, parse_mounts
+from knarr.ctl.local.doctor.facts.cluster import Certificate, Cluster
+from knarr.ctl.local.doctor.facts.disk import Disk, DiskAndClock
+from knarr.ctl.local.doctor.facts.host_platform import Platform
+from knarr.ctl.local.doctor.facts.kernel import LOGIND, PROC, SYS, Cgroups
+from knarr.ctl.local.doctor.facts.limits import Limits
+from knarr.ctl.local.doctor.facts.network import CNI, Network
+from knarr.ctl.local.doctor.facts.parsing import FactUnavailable, Mount, mount_of, parse_config, parse_mounts
 
 __all__ = [
     "CNI",

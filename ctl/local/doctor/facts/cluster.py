@@ -6,12 +6,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from ctl.lib.errors import CtlError
-from ctl.local.doctor.facts.installation import Program
-from ctl.local.state.addresses import is_local
-from ctl.local.state.components import Component, components
-from ctl.local.state.layout import ETCD
-from ctl.local.upstream.binaries import check_directory
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.doctor.facts.installation import Program
+from knarr.ctl.local.state.addresses import is_local
+from knarr.ctl.local.state.components import Component, components
+from knarr.ctl.local.state.layout import ETCD
+from knarr.ctl.local.upstream.binaries import check_directory
 
 
 class Certificate(NamedTuple):
@@ -40,7 +40,7 @@ class Cluster(Program):
         """Whether the external etcd cluster is usable, and its version or the error; None without one."""
         if not self.layout.settings.exists() or not self.settings.store:
             return None
-        from ctl.local.external_etcd.connection import health
+        from knarr.ctl.local.external_etcd.connection import health
 
         return asyncio.run(health(self.cluster))
 
@@ -49,7 +49,7 @@ class Cluster(Program):
         """The same for an external container runtime."""
         if not self.layout.settings.exists() or not self.settings.runtime:
             return None
-        from ctl.local.host.external_runtime import health
+        from knarr.ctl.local.host.external_runtime import health
 
         return health(self.settings.runtime)
 
@@ -68,8 +68,8 @@ class Cluster(Program):
         return True, f"{name} ({directory})"
 
     async def _states(self, to_check: list[Component]) -> dict[str, str]:
-        from ctl.local.host import processes
-        from ctl.local.host.health import is_healthy
+        from knarr.ctl.local.host import processes
+        from knarr.ctl.local.host.health import is_healthy
 
         async def state(component: Component) -> str:
             if processes.find(component, self.layout) is None:
@@ -84,7 +84,7 @@ class Cluster(Program):
         """The certificates that the cluster's components use."""
         from cryptography import x509
 
-        from ctl.local.host.certificates import files_in_use
+        from knarr.ctl.local.host.certificates import files_in_use
 
         certificates = []
         for path in [*files_in_use(self.cluster), self.layout.tls(ETCD).cert, self.layout.tls(ETCD).ca]:
@@ -98,7 +98,7 @@ class Cluster(Program):
     @cached_property
     def served_certificates(self) -> dict[str, str]:
         """What is wrong with the certificates that running components present, by component."""
-        from ctl.local.host.certificates import served_problem
+        from knarr.ctl.local.host.certificates import served_problem
 
         running = [name for name, state in self.components.items() if state != "Stopped"]
         to_check = [component for component in components(self.cluster) if component.name in running]
@@ -108,14 +108,14 @@ class Cluster(Program):
     @cached_property
     def renewal_failure(self) -> str:
         """Why the supervisor cannot renew certificates; empty if it can."""
-        from ctl.local.host.supervisor_client import renewal_failure
+        from knarr.ctl.local.host.supervisor_client import renewal_failure
 
         return renewal_failure(self.layout)
 
     @cached_property
     def exposed_keys(self) -> list[Path]:
         """The keys that other users have permission to access."""
-        from ctl.local.state.pki import find_exposed_keys
+        from knarr.ctl.local.state.pki import find_exposed_keys
 
         return find_exposed_keys(self.layout.pki)
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from cri_runtime.linux.namespace import unshare
+from knarr.cri_runtime.linux.namespace import unshare
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, mount_sysfs
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink

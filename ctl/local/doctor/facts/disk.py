@@ -6,8 +6,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from ctl.local.doctor.facts.kernel import Kernel
-from ctl.local.doctor.facts.parsing import mount_of
+from knarr.ctl.local.doctor.facts.kernel import Kernel
+from knarr.ctl.local.doctor.facts.parsing import mount_of
 
 
 class Disk(NamedTuple):

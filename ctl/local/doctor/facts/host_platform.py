@@ -10,11 +10,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from ctl.lib.defaults import rootless_user
-from ctl.local.doctor.facts.kernel import PROC, Kernel, read_sysctl
-from ctl.local.doctor.facts.parsing import FactUnavailable
-from ctl.local.host.port_forwarder import start as outside
-from ctl.local.host.rootless import apparmor, cgroup, id_mapping
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.local.doctor.facts.kernel import PROC, Kernel, read_sysctl
+from knarr.ctl.local.doctor.facts.parsing import FactUnavailable
+from knarr.ctl.local.host.port_forwarder import start as outside
+from knarr.ctl.local.host.rootless import apparmor, cgroup, id_mapping
 from knarr.linux import procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
@@ -64,7 +64,7 @@ class Platform(Kernel):
         """The first step of a container's start that the kernel refuses, and why; see ``container_check.py``."""
         if os.geteuid() and not self.user:
             raise PermissionError(errno.EPERM, "the cluster belongs to root")
-        argv = [*apparmor.launcher(), sys.executable, "-P", "-m", "ctl.local.doctor.facts.container_check"]
+        argv = [*apparmor.launcher(), sys.executable, "-P", "-m", "knarr.ctl.local.doctor.facts.container_check"]
         result = subprocess.run(argv, capture_output=True, text=True, check=False)
         if result.returncode:
             raise FactUnavailable(f"the container test exited with code {result.returncode}")
@@ -87,7 +87,7 @@ class Platform(Kernel):
         if self.is_held:
             return bool(self._record.ranges)
         if ranges := id_mapping.subordinate_ranges():
-            from ctl.local.host.rootless.namespaces import keeper_command
+            from knarr.ctl.local.host.rootless.namespaces import keeper_command
 
             with subprocess.Popen(keeper_command("doctor", CLONE_NEWUSER), stdout=subprocess.PIPE) as keeper:
                 try:
@@ -100,7 +100,7 @@ class Platform(Kernel):
     @cached_property
     def has_cgroup(self) -> bool:
         """Whether a rootless cluster has, or would get, a cgroup from the user's systemd."""
-        from ctl.local.host.systemd import unit_name
+        from knarr.ctl.local.host.systemd import unit_name
 
         return bool(self._record.has_cgroup if self.is_held else cgroup.scope_command(unit_name(self.layout)))
 
@@ -122,7 +122,7 @@ class Platform(Kernel):
     @cached_property
     def starts_at_boot(self) -> bool:
         """Whether the cluster has a systemd unit."""
-        from ctl.local.host.systemd import is_installed
+        from knarr.ctl.local.host.systemd import is_installed
 
         return is_installed(self.layout)
 
@@ -150,7 +150,7 @@ class Platform(Kernel):
 
     @cached_property
     def _record(self) -> Any:
-        from ctl.local.host.rootless.namespaces import read_record
+        from knarr.ctl.local.host.rootless.namespaces import read_record
 
         return read_record(self.layout)
 

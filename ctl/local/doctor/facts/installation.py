@@ -8,14 +8,13 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
-from ctl.lib.defaults import rootless_user
-from ctl.lib.sudo import as_typed, with_sudo
-from ctl.local.doctor.facts.parsing import FactUnavailable
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.resolution import resolve_settings
-from ctl.local.state.settings import Settings, read_settings
-from knarr.installation import shadowing
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.lib.sudo import as_typed, with_sudo
+from knarr.ctl.local.doctor.facts.parsing import FactUnavailable
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.state.settings import Settings, read_settings
 from knarr.linux import compat
 
 
@@ -106,13 +105,3 @@ class Program:
             with suppress(metadata.PackageNotFoundError):
                 versions[requirement] = metadata.version(re.split(r"[^\w.-]", requirement, maxsplit=1)[0])
         return versions
-
-    @cached_property
-    def foreign_packages(self) -> dict[str, str]:
-        """The names of knarr's packages that another package shadows, each with that package's path."""
-        return shadowing.find_shadowed()
-
-    @cached_property
-    def shared_packages(self) -> dict[str, str]:
-        """The directories of knarr's packages that another distribution shares, each with its name."""
-        return shadowing.find_shared_directories()

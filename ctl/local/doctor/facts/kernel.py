@@ -9,9 +9,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from ctl.local.doctor.facts.installation import Program
-from ctl.local.doctor.facts.parsing import FactUnavailable, Mount, parse_config, parse_mounts
-from ctl.local.host.stop_unit import can_leave_session
+from knarr.ctl.local.doctor.facts.installation import Program
+from knarr.ctl.local.doctor.facts.parsing import FactUnavailable, Mount, parse_config, parse_mounts
+from knarr.ctl.local.host.stop_unit import can_leave_session
 
 PROC, SYS = Path("/proc"), Path("/proc/sys")
 LOGIND = (Path("/etc/systemd/logind.conf"), Path("/usr/lib/systemd/logind.conf.d"), Path("/etc/systemd/logind.conf.d"))

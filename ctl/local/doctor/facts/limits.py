@@ -7,8 +7,8 @@ import sys
 from contextlib import suppress
 from functools import cached_property
 
-from ctl.local.doctor.facts.installation import Program
-from ctl.local.doctor.facts.kernel import PROC, read_sysctl
+from knarr.ctl.local.doctor.facts.installation import Program
+from knarr.ctl.local.doctor.facts.kernel import PROC, read_sysctl
 from knarr.linux import procfs
 
 

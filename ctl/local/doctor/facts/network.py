@@ -7,17 +7,17 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.local.host import ports
-from ctl.local.state import addresses
-from ctl.local.state.components import components, proxy
-from ctl.local.state.errors import AddressTaken
+from knarr.ctl.local.host import ports
+from knarr.ctl.local.state import addresses
+from knarr.ctl.local.state.components import components, proxy
+from knarr.ctl.local.state.errors import AddressTaken
 from knarr.linux import resolver
 
 if TYPE_CHECKING:
-    from ctl.local.host.port_conflicts import Conflict
+    from knarr.ctl.local.host.port_conflicts import Conflict
     from knarr.linux.firewall.plan import Obstacle
 
-from ctl.local.doctor.facts.installation import Program
+from knarr.ctl.local.doctor.facts.installation import Program
 
 CNI = Path("/etc/cni/net.d")
 
@@ -28,7 +28,7 @@ class Network(Program):
     @cached_property
     def ports_taken(self) -> list[AddressTaken]:
         """The addresses that stopped components need, but that other programs are using."""
-        from ctl.local.host.converge import missing
+        from knarr.ctl.local.host.converge import missing
 
         errors = []
         for component in missing(self.layout, components(self.cluster)):
@@ -41,15 +41,15 @@ class Network(Program):
     @cached_property
     def service_conflicts(self) -> "list[Conflict] | None":
         """The ports of Services that the proxy cannot open; None if it is not running, or does not respond."""
-        from ctl.local.host import processes
-        from ctl.local.host.port_conflicts import service_conflicts
+        from knarr.ctl.local.host import processes
+        from knarr.ctl.local.host.port_conflicts import service_conflicts
 
         is_running = self.layout.settings.exists() and processes.find(proxy(self.cluster), self.layout)
         return service_conflicts(self.settings) if is_running else None
 
     def forwarding_conflict(self, port: dict[str, str]) -> "Conflict":
         """What keeps the port forwarder from opening a port of its report."""
-        from ctl.local.host.port_conflicts import forwarding_conflict
+        from knarr.ctl.local.host.port_conflicts import forwarding_conflict
 
         return forwarding_conflict(port)
 
@@ -67,7 +67,7 @@ class Network(Program):
     def obstacles(self) -> "list[Obstacle]":
         """The packet filters that drop packets of pods and services, or will when the cluster is up. Raises
         PermissionError."""
-        from ctl.local.host import firewall
+        from knarr.ctl.local.host import firewall
 
         if os.geteuid() != 0:
             raise PermissionError(errno.EPERM, "the packet filter", "the packet filter")

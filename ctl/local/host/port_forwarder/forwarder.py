@@ -11,11 +11,13 @@ from functools import partial
 from pathlib import Path
 from socket import IPPROTO_TCP
 
-from cri_runtime.linux.namespace import setns
-from cri_runtime.network.relay import Endpoint, Hop, Relay
-from ctl.local.host.port_forwarder import gateway, sockets
-from ctl.local.host.port_forwarder.gateway import Gateway
-from ctl.local.host.port_forwarder.plan import (
+from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import start_task
+from knarr.cri_runtime.linux.namespace import setns
+from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay
+from knarr.ctl.local.host.port_forwarder import gateway, sockets
+from knarr.ctl.local.host.port_forwarder.gateway import Gateway
+from knarr.ctl.local.host.port_forwarder.plan import (
     ANY,
     LOCALHOST,
     LOCALHOST6,
@@ -25,11 +27,9 @@ from ctl.local.host.port_forwarder.plan import (
     plan_ipv6_aliases,
     plan_outward,
 )
-from ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts
-from ctl.local.host.port_forwarder.sockets import NetworkNamespace
-from ctl.local.state.addresses import interfaces, source_for
-from knarr.concurrency.clock import until_tick
-from knarr.concurrency.tasks import start_task
+from knarr.ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts
+from knarr.ctl.local.host.port_forwarder.sockets import NetworkNamespace
+from knarr.ctl.local.state.addresses import interfaces, source_for
 from knarr.linux import resolver
 from knarr.linux.addresses import source_address
 from knarr.linux.constants import CLONE_NEWNET

@@ -19,14 +19,14 @@ from pathlib import Path
 from subprocess import DEVNULL
 from typing import Any
 
-from cri_runtime.linux import links
-from cri_runtime.linux.namespace import unshare
-from cri_runtime.network.relay import Endpoint
-from ctl.local.host.port_forwarder.plan import Port
-from ctl.local.host.port_forwarder.sockets import NetworkNamespace
-from ctl.local.state.addresses import routes
-from ctl.supervisor.policy import BACKOFF_SHORT_S, backoff_s, failures_after
-from ctl.supervisor.spec import describe_exit
+from knarr.cri_runtime.linux import links
+from knarr.cri_runtime.linux.namespace import unshare
+from knarr.cri_runtime.network.relay import Endpoint
+from knarr.ctl.local.host.port_forwarder.plan import Port
+from knarr.ctl.local.host.port_forwarder.sockets import NetworkNamespace
+from knarr.ctl.local.state.addresses import routes
+from knarr.ctl.supervisor.policy import BACKOFF_SHORT_S, backoff_s, failures_after
+from knarr.ctl.supervisor.spec import describe_exit
 from knarr.linux import conntrack, nft
 from knarr.linux.constants import CLONE_NEWNET, PR_SET_PDEATHSIG
 from knarr.linux.host_access import FORWARDED_HOST

@@ -34,8 +34,8 @@ class Monitor:
 
     def run(self) -> None:
         """Run until the namespace keeper exits."""
-        from ctl.supervisor import children, policy
-        from ctl.supervisor.spec import describe_exit, exit_reason
+        from knarr.ctl.supervisor import children, policy
+        from knarr.ctl.supervisor.spec import describe_exit, exit_reason
 
         log, restarts, failures = "/proc/self/fd/2", 0, 0
         while True:
@@ -59,7 +59,7 @@ class Monitor:
         if (namespace := self._lock_network()) is None:
             return 0
         response, ready = os.pipe()
-        argv = [sys.executable, "-P", "-m", "ctl.outside", str(self._keeper_pid), self._report]
+        argv = [sys.executable, "-P", "-m", "knarr.ctl.outside", str(self._keeper_pid), self._report]
         streams = [(os.POSIX_SPAWN_DUP2, namespace, 0), (os.POSIX_SPAWN_DUP2, ready, 1)]
         pid = compat.spawn_session(argv, os.environ, streams)
         os.close(namespace)  # the forwarder has inherited the lock
@@ -104,5 +104,5 @@ class Monitor:
 if __name__ == "__main__":
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # a pipe of the user's shell must not stay open
     os.chdir("/")
-    sys.path.append(os.path.abspath(f"{__file__}/../../../../.."))  # noqa: PTH100 - pathlib would take memory
+    sys.path.append(os.path.abspath(f"{__file__}/../../../../../.."))  # noqa: PTH100 - pathlib would take memory
     Monitor(int(sys.argv[1]), *sys.argv[2:]).run()

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port
+from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port
 
 DIRECTORY = "service-ports"
 """The directory of the requests, next to the forwarder's report."""

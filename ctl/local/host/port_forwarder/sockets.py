@@ -15,9 +15,9 @@ from pathlib import Path
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import TypeVar
 
-from cri_runtime.network.hostports import list_host_ports
-from cri_runtime.network.relay import Side
-from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST6, Port
+from knarr.cri_runtime.network.hostports import list_host_ports
+from knarr.cri_runtime.network.relay import Side
+from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST6, Port
 from knarr.linux import redirects
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Message, Netlink, Request, parse_attrs

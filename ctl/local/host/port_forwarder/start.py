@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from ctl.local.state.errors import ComponentFailed
+from knarr.ctl.local.state.errors import ComponentFailed
 from knarr.linux import compat
 
 REPORT = "outside.json"
@@ -42,7 +42,7 @@ def ensure(keeper_pid: int, directory: Path, log: Path) -> None:
                 fcntl.flock(output, fcntl.LOCK_UN)
             time.sleep(RETRY_S)
     if not is_up:
-        from ctl.local.host.processes import log_tail
+        from knarr.ctl.local.host.processes import log_tail
 
         raise ComponentFailed("the forwarder", "cannot connect the cluster to the network", log, log_tail(log))
 

@@ -9,9 +9,9 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from cri_runtime.cgroups.v2 import TOP_LEAF
-from ctl.local.host.stop_unit import MANAGER
-from ctl.local.state.errors import LocalClusterError
+from knarr.cri_runtime.cgroups.v2 import TOP_LEAF
+from knarr.ctl.local.host.stop_unit import MANAGER
+from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.linux import procfs
 
 TOP = Path("/sys/fs/cgroup")

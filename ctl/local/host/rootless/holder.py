@@ -22,5 +22,5 @@ def main(flags: int, member: int = 0) -> None:
 
 
 if __name__ == "__main__":
-    sys.path.append(os.path.abspath(f"{__file__}/../../../../.."))  # noqa: PTH100 - pathlib would take memory
+    sys.path.append(os.path.abspath(f"{__file__}/../../../../../.."))  # noqa: PTH100 - pathlib would take memory
     main(*map(int, sys.argv[2:]))

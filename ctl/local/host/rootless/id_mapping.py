@@ -14,7 +14,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.linux import procfs
 
 Ranges = list[tuple[int, int]]

@@ -19,7 +19,7 @@ it. The first command starts the keeper, and the last command kills it once the 
 | exit | not needed, and no other command is inside | kill the keeper and everything else in its namespaces |
 
 By default the namespaces are needed while the cluster has settings and a directory of sockets. Each entry also makes
-sure that the port forwarder (``ctl.local.host.port_forwarder``) is running.
+sure that the port forwarder (``knarr.ctl.local.host.port_forwarder``) is running.
 
 Two file locks make this safe for concurrent commands. The kernel releases both if a command is killed.
 
@@ -45,18 +45,18 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.cgroups.detect import NO_CGROUPS
-from cri_runtime.linux.namespace import loopback_up, setns
-from ctl.lib.defaults import USER_VARIABLE, rootless_user
-from ctl.lib.parsing import cli
-from ctl.local.host import processes, stop_unit, systemd
-from ctl.local.host.port_forwarder import start as outside
-from ctl.local.host.processes import Process
-from ctl.local.host.rootless import apparmor, cgroup, id_mapping
-from ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
-from ctl.local.state.layout import Layout
-from ctl.local.state.owned_files import check_unused
 from knarr.containers import stop_plan
+from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
+from knarr.cri_runtime.linux.namespace import loopback_up, setns
+from knarr.ctl.lib.defaults import USER_VARIABLE, rootless_user
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host import processes, stop_unit, systemd
+from knarr.ctl.local.host.port_forwarder import start as outside
+from knarr.ctl.local.host.processes import Process
+from knarr.ctl.local.host.rootless import apparmor, cgroup, id_mapping
+from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.owned_files import check_unused
 from knarr.linux import compat, procfs
 from knarr.linux import constants as linux
 from knarr.linux.host_access import SHIFT

@@ -10,9 +10,9 @@ import sys
 from contextlib import redirect_stderr
 from unittest import mock
 
-from ctl.client.context import Context
-from ctl.lib.errors import report
-from ctl.main import run
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import report
+from knarr.ctl.main import run
 
 requests, responses = sys.stdin, os.fdopen(os.dup(1), "w")
 os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # some commands write to the descriptor itself

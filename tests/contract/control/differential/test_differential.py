@@ -29,11 +29,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from control.api.codec import yaml_documents
-from control.commands.apply import LAST_APPLIED
-from ctl.client.config import render_config
-from ctl.lib.parsing.cli import Group
-from ctl.main import ROOT
+from knarr.control.api.codec import yaml_documents
+from knarr.control.commands.apply import LAST_APPLIED
+from knarr.ctl.client.config import render_config
+from knarr.ctl.lib.parsing.cli import Group
+from knarr.ctl.main import ROOT
 
 HERE = Path(__file__).parent
 FILES = HERE / "files"

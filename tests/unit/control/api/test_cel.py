@@ -6,13 +6,13 @@ import re
 
 import pytest
 
-from control.api.cel.budget import Budget, CostLimitExceeded, ExpressionError
-from control.api.cel.checker import check
-from control.api.cel.library import OVERLOADS
-from control.api.cel.program import evaluate
-from control.api.cel.types import BOOL
-from control.api.validation import validate
-from protos.k8s.resource_v1_pb2 import DeviceClass
+from knarr.control.api.cel.budget import Budget, CostLimitExceeded, ExpressionError
+from knarr.control.api.cel.checker import check
+from knarr.control.api.cel.library import OVERLOADS
+from knarr.control.api.cel.program import evaluate
+from knarr.control.api.cel.types import BOOL
+from knarr.control.api.validation import validate
+from knarr.protos.k8s.resource_v1_pb2 import DeviceClass
 
 TRUE = r"""
 1 + 2 * 3 == 7 && -7 / 2 == -3 && -7 % 2 == -1 && 0x10 == 16 && 7u / 2u == 3u && 1.0 / 0.0 > 1e308

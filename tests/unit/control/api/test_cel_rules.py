@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from control.api.admission.warnings import warnings_of as warnings_of_object
-from control.api.checks.field_errors import FieldErrors
-from control.api.codec import from_json
-from control.api.custom.cel_rules import check_rules
-from control.api.custom.definitions import RULES, kind_of
-from control.api.custom.status import RULES_CONDITION, report_unevaluated_rules, warnings_of
-from control.api.defaults import set_defaults
-from control.api.validation import validate, validate_update
+from knarr.control.api.admission.warnings import warnings_of as warnings_of_object
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.codec import from_json
+from knarr.control.api.custom.cel_rules import check_rules
+from knarr.control.api.custom.definitions import RULES, kind_of
+from knarr.control.api.custom.status import RULES_CONDITION, report_unevaluated_rules, warnings_of
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.validation import validate, validate_update
 
 INTEGER, STRING = {"type": "integer"}, {"type": "string"}
 SPEC = "spec.validation.openAPIV3Schema.properties[spec]"

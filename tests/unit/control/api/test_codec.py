@@ -10,22 +10,22 @@ from google.protobuf.descriptor import FieldDescriptor
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from control.api import codec
-from control.api.kinds import KINDS, UnknownKind, by_kind, by_name
-from control.api.meta import copy_of, equal
-from control.api.serialization.decode import class_of
-from control.api.serialization.encode import encode
-from control.api.serialization.fields import fields_of
-from control.api.serialization.yaml_io import load
-from protos import k8s
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import meta_v1_pb2 as meta
+from knarr.control.api import codec
+from knarr.control.api.kinds import KINDS, UnknownKind, by_kind, by_name
+from knarr.control.api.meta import copy_of, equal
+from knarr.control.api.serialization.decode import class_of
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.fields import fields_of
+from knarr.control.api.serialization.yaml_io import load
+from knarr.protos import k8s
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import meta_v1_pb2 as meta
 
 MESSAGES = sorted({kind.message.DESCRIPTOR.full_name for kind in KINDS})
 UNSERVED = sorted(
     message.full_name
     for path in Path(k8s.__path__[0]).glob("*.proto")
-    for message in import_module(f"protos.k8s.{path.stem}_pb2").DESCRIPTOR.message_types_by_name.values()
+    for message in import_module(f"knarr.protos.k8s.{path.stem}_pb2").DESCRIPTOR.message_types_by_name.values()
     if "metadata" in message.fields_by_name and message.full_name not in MESSAGES
 )
 """The other messages that have metadata: lists, and objects that knarr does not store."""

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from control.api import kinds
-from control.api.fieldmanager import structure
-from control.api.fieldmanager.comparison import compare
-from control.api.meta import copy_of
-from control.api.serialization.encode import to_json
-from control.api.serialization.fields import fields_of
+from knarr.control.api import kinds
+from knarr.control.api.fieldmanager import structure
+from knarr.control.api.fieldmanager.comparison import compare
+from knarr.control.api.meta import copy_of
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.api.serialization.fields import fields_of
 
 VALUES: dict[str, list[Any]] = {
     "string": ["", "a", "b"],

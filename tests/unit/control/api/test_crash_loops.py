@@ -2,9 +2,9 @@
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.pods.crash_loops import has_crashed, is_crash_looping, is_failing
-from ctl.ui.text import state_of
+from knarr.control.api.codec import from_json
+from knarr.control.api.pods.crash_loops import has_crashed, is_crash_looping, is_failing
+from knarr.ctl.ui.text import state_of
 from tests.support import crash_loops
 from tests.support.crash_loops import CASES, COMPLETED, NOW, restarted
 

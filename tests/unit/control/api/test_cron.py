@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api.formats import cron
+from knarr.control.api.formats import cron
 
 
 def start_times(text: str, since: str, zone: str = "UTC", number: int = 3) -> list[str]:

@@ -7,22 +7,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api import kinds
-from control.api.checks.field_errors import FieldErrors
-from control.api.checks.string_formats import has_format
-from control.api.codec import from_json, to_json
-from control.api.custom.defaulting import set_defaults
-from control.api.custom.definitions import kinds_of, priority
-from control.api.custom.status import accept_names
-from control.api.defaults import set_defaults as set_object_defaults
-from control.api.fieldmanager import structure
-from control.api.formats.patterns import regex
-from control.api.meta import find_condition
-from control.api.printers.custom import CustomPrinter, cells_of
-from control.api.serialization.encode import encode
-from control.api.serialization.pruning import prune
-from control.api.validation import validate
-from control.api.validation.custom import check
+from knarr.control.api import kinds
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.checks.string_formats import has_format
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.custom.defaulting import set_defaults
+from knarr.control.api.custom.definitions import kinds_of, priority
+from knarr.control.api.custom.status import accept_names
+from knarr.control.api.defaults import set_defaults as set_object_defaults
+from knarr.control.api.fieldmanager import structure
+from knarr.control.api.formats.patterns import regex
+from knarr.control.api.meta import find_condition
+from knarr.control.api.printers.custom import CustomPrinter, cells_of
+from knarr.control.api.serialization.encode import encode
+from knarr.control.api.serialization.pruning import prune
+from knarr.control.api.validation import validate
+from knarr.control.api.validation.custom import check
 
 OBJECT = {"type": "object"}
 SCHEMA: dict[str, Any] = {

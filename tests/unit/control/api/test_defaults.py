@@ -2,8 +2,8 @@
 
 import pytest
 
-from control.api.defaults import default_pod_spec
-from protos.k8s.core_v1_pb2 import PodSpec
+from knarr.control.api.defaults import default_pod_spec
+from knarr.protos.k8s.core_v1_pb2 import PodSpec
 
 
 @pytest.mark.parametrize(("name", "old_name"), [("robot", "before"), ("robot", ""), ("", "robot")])

@@ -2,9 +2,9 @@
 
 import pytest
 
-from control.api import errors
-from control.api.status import from_status, to_status
-from protos.k8s.meta_v1_pb2 import Status
+from knarr.control.api import errors
+from knarr.control.api.status import from_status, to_status
+from knarr.protos.k8s.meta_v1_pb2 import Status
 
 
 def test_an_error_round_trips_through_status() -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from control.api.serialization import fields
+from knarr.control.api.serialization import fields
 
 
 def test_a_missing_table_suggests_make_protos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

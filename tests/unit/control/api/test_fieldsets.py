@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api.fieldmanager.fieldsets import SELF, Tree, difference, has, intersection, paths, union
+from knarr.control.api.fieldmanager.fieldsets import SELF, Tree, difference, has, intersection, paths, union
 
 KEYS = ("f:a", "f:b", 'k:{"name":"x"}')
 

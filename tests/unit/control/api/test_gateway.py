@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from support.gateway_api import Objects, backend, gateway, grant, listener, manifest, route, service, tls_secret
 from support.routing import certificate
 
-from control.api.gateway import names, status
-from control.api.gateway.gateways import certificate_secrets, resolve_gateways
-from control.api.gateway.routes import attach_routes, parse_duration
+from knarr.control.api.gateway import names, status
+from knarr.control.api.gateway.gateways import certificate_secrets, resolve_gateways
+from knarr.control.api.gateway.routes import attach_routes, parse_duration
 
 NOW = "2030-01-01T00:00:00Z"
 ADDRESS = "10.98.0.7"

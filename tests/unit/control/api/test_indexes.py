@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api.formats import indexes
+from knarr.control.api.formats import indexes
 
 NUMBERS = st.sets(st.integers(0, 30))
 

@@ -4,13 +4,13 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.kinds import by_message
-from control.api.validation import validate, validate_new, validate_update
-from control.apiserver.admission.strategy import prepare_create
-from protos.k8s.meta_v1_pb2 import Time
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kinds import by_message
+from knarr.control.api.validation import validate, validate_new, validate_update
+from knarr.control.apiserver.admission.strategy import prepare_create
+from knarr.protos.k8s.meta_v1_pb2 import Time
 
 POD = {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}
 LABELS = {"a": "b"}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from control.api.formats.jsonpath import JSONPathError, find, render
+from knarr.control.api.formats.jsonpath import JSONPathError, find, render
 
 DOCUMENT = {
     "kind": "List",

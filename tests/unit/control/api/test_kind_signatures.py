@@ -6,8 +6,8 @@ from dataclasses import fields, replace
 
 import pytest
 
-from control.api.kind import Kind, load
-from control.api.kinds import SERVED
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.kinds import SERVED
 
 ARGUMENTS = {
     "to_stored": "obj",

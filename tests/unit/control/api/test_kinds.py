@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from control.api import kinds
-from control.api.kind import Kind, load
-from control.api.printers import printer_of
+from knarr.control.api import kinds
+from knarr.control.api.kind import Kind, load
+from knarr.control.api.printers import printer_of
 
 ARGUMENTS = {
     "defaults": 1,

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from control.api.admission import limits, quotas
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.kinds import by_name
+from knarr.control.api.admission import limits, quotas
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kinds import by_name
 
 
 def object_of(kind: str, name: str = "x", **members: Any) -> Any:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from control.api.admission.normalization import FEATURE_GATES, normalize
-from control.api.groups import SERVED
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.admission.normalization import FEATURE_GATES, normalize
+from knarr.control.api.groups import SERVED
+from knarr.protos.k8s import core_v1_pb2 as core
 
 ALL = frozenset(FEATURE_GATES)
 

@@ -1,7 +1,7 @@
 """The schemas of built-in kinds, and their descriptions."""
 
-from control.api.kinds import SERVED, by_name
-from control.api.openapi import schemas_of
+from knarr.control.api.kinds import SERVED, by_name
+from knarr.control.api.openapi import schemas_of
 
 
 def test_every_message_and_field_has_a_description() -> None:

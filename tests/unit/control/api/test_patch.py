@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.api.patching import patch
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.control.api.patching import patch
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 
 @pytest.mark.parametrize(

@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 
-from control.api.admission import limits, quotas
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.describers.pod import describe_pod
-from control.api.pods.resources import scoring_requests
-from control.api.validation import validate, validate_resize_update
+from knarr.control.api.admission import limits, quotas
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.describers.pod import describe_pod
+from knarr.control.api.pods.resources import scoring_requests
+from knarr.control.api.validation import validate, validate_resize_update
 
 
 def build(kind: str, spec: dict[str, Any]) -> Any:

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.api.admission.podsecurity import Standard, standard_of, violations
-from control.api.codec import from_json
+from knarr.control.api.admission.podsecurity import Standard, standard_of, violations
+from knarr.control.api.codec import from_json
 
 SAFE = {
     "allowPrivilegeEscalation": False,

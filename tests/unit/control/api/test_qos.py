@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json, to_json
-from control.api.defaults import set_defaults
-from control.api.pods.qos import qos_class
-from control.api.pods.resources import pod_requests
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.pods.qos import qos_class
+from knarr.control.api.pods.resources import pod_requests
 
 BOTH = {"cpu": "1", "memory": "1Gi"}
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api.formats import quantity
+from knarr.control.api.formats import quantity
 
 
 @pytest.mark.parametrize(

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.api.checks.field_errors import FieldErrors
-from control.api.codec import from_json
-from control.api.validation import validate_update
-from control.api.validation.quotas import validate_limit_range, validate_quota, validate_quota_update
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.codec import from_json
+from knarr.control.api.validation import validate_update
+from knarr.control.api.validation.quotas import validate_limit_range, validate_quota, validate_quota_update
 
 
 def quota(hard: dict[str, Any] | None = None, **spec: Any) -> Any:

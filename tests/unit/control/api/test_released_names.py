@@ -2,8 +2,8 @@
 
 import pytest
 
-from control.api import kinds, meta
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import kinds, meta
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def test_same_content_ignores_only_the_resource_version():

@@ -1,7 +1,7 @@
 """A pod's requests and limits."""
 
-from control.api.codec import from_json
-from control.api.pods.resources import pod_limits, pod_requests
+from knarr.control.api.codec import from_json
+from knarr.control.api.pods.resources import pod_limits, pod_requests
 
 
 def test_the_overhead_of_a_runtime_class_adds_to_requests_and_to_existing_limits() -> None:

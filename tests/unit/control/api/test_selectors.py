@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api import selectable
-from control.api.formats import selectors
-from control.api.kinds import by_name
-from protos.k8s.core_v1_pb2 import NodeSelector, Pod
-from protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.control.api import selectable
+from knarr.control.api.formats import selectors
+from knarr.control.api.kinds import by_name
+from knarr.protos.k8s.core_v1_pb2 import NodeSelector, Pod
+from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 LABELS = {"app": "web", "tier": "front", "empty": ""}
 

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.kinds import by_message
-from control.api.meta import copy_of
-from control.api.validation import validate_part
+from knarr.control.api.codec import from_json
+from knarr.control.api.kinds import by_message
+from knarr.control.api.meta import copy_of
+from knarr.control.api.validation import validate_part
 
 EXCEEDS_REPLICAS = "cannot be greater than status.replicas"
 FINISHED = {"completionTime": "2026-01-01T00:01:00Z", "startTime": "2026-01-01T00:00:00Z"}

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.storage import claims
-from control.api.validation import validate, validate_update
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.storage import claims
+from knarr.control.api.validation import validate, validate_update
 
 CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
 VOLUME = {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/v"}}

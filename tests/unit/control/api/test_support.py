@@ -11,23 +11,23 @@ from typing import Any
 import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.kind import MEASURED
-from control.api.kinds import SERVED, by_name
-from control.api.networking import ingress_annotations
-from control.api.networking.precedence import PROTOCOLS
-from control.api.openapi import schemas_of
-from control.api.security.nodecertificates import SERVING
-from control.api.serialization import fields
-from control.api.serialization.decode import class_of
-from control.api.support.check import UNLISTED, classify_fields, find_unsupported, table_name
-from control.api.support.implemented import IMPLEMENTED, PASSIVE, parse_table
-from control.api.support.unsupported import BALANCE, BALANCING_POLICIES, GAPS, LIMITS
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import Ingress
-from proxy.planning.balancer import Policy
-from proxy.planning.services import POLICY_ANNOTATION
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kind import MEASURED
+from knarr.control.api.kinds import SERVED, by_name
+from knarr.control.api.networking import ingress_annotations
+from knarr.control.api.networking.precedence import PROTOCOLS
+from knarr.control.api.openapi import schemas_of
+from knarr.control.api.security.nodecertificates import SERVING
+from knarr.control.api.serialization import fields
+from knarr.control.api.serialization.decode import class_of
+from knarr.control.api.support.check import UNLISTED, classify_fields, find_unsupported, table_name
+from knarr.control.api.support.implemented import IMPLEMENTED, PASSIVE, parse_table
+from knarr.control.api.support.unsupported import BALANCE, BALANCING_POLICIES, GAPS, LIMITS
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.networking_v1_pb2 import Ingress
+from knarr.proxy.planning.balancer import Policy
+from knarr.proxy.planning.services import POLICY_ANNOTATION
 
 ROOT = Path(__file__).resolve().parents[4]
 BODIES = ("core.v1.Binding", "policy.v1.Eviction", "authentication.v1.TokenRequest", "autoscaling.v1.Scale")

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.api.checks import names
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.kinds import by_message
-from control.api.validation import validate, validate_update
+from knarr.control.api import meta
+from knarr.control.api.checks import names
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kinds import by_message
+from knarr.control.api.validation import validate, validate_update
 
 
 def obj(kind: str, api_version: str = "v1", name: str = "web", **members: Any) -> Any:

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import DecodeError, from_json, to_json
-from control.api.kind import load
-from control.api.kinds import VERSIONS, by_kind, stored_kind
+from knarr.control.api.codec import DecodeError, from_json, to_json
+from knarr.control.api.kind import load
+from knarr.control.api.kinds import VERSIONS, by_kind, stored_kind
 
 ALPHA = "autoscaling.alpha.kubernetes.io/"
 TARGET = {"kind": "Deployment", "name": "web", "apiVersion": "apps/v1"}

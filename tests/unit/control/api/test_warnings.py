@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from control.api import defaults
-from control.api.admission.warnings import warnings_of
-from control.api.codec import from_json
-from control.api.kinds import by_message
+from knarr.control.api import defaults
+from knarr.control.api.admission.warnings import warnings_of
+from knarr.control.api.codec import from_json
+from knarr.control.api.kinds import by_message
 
 
 def warnings_for(kind: str, api_version: str, spec: dict[str, Any], name: str = "x", **annotations: str) -> list[str]:

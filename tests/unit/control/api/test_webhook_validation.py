@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.validation import validate
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.validation import validate
 
 RULE = {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}
 

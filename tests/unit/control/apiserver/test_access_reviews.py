@@ -5,9 +5,9 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from control.apiserver.admission.access_reviews import evaluate_review
-from control.apiserver.identity import LOCAL
-from protos.k8s.authorization_v1_pb2 import SubjectAccessReview
+from knarr.control.apiserver.admission.access_reviews import evaluate_review
+from knarr.control.apiserver.identity import LOCAL
+from knarr.protos.k8s.authorization_v1_pb2 import SubjectAccessReview
 
 
 @pytest.mark.parametrize(

@@ -18,15 +18,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from support.waiting import until_async
 
-from control.api.kinds import by_name
-from control.api.security import jointokens, nodecertificates, renewaltokens, revocations
-from control.apiserver.main import Options, advertised_address, apiserver
-from control.client import Client, errors
+from knarr.control.api.kinds import by_name
+from knarr.control.api.security import jointokens, nodecertificates, renewaltokens, revocations
+from knarr.control.apiserver.main import Options, advertised_address, apiserver
+from knarr.control.client import Client, errors
 from knarr.formats import jwt
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import rbac_v1_pb2 as rbac
-from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview, TokenReviewStatus
-from protos.k8s.coordination_v1_pb2 import Lease
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
+from knarr.protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview, TokenReviewStatus
+from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
 pytestmark = pytest.mark.slow
 

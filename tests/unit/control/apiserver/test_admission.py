@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json, to_json
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from raftstore.client import Client as Etcd
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.raftstore.client import Client as Etcd
 
 
 @pytest.fixture

@@ -16,18 +16,18 @@ import pytest
 from aiohttp import web
 from support.waiting import until_async
 
-from control.api.codec import from_json
-from control.apiserver.identity import User
-from control.apiserver.rest import aggregation
-from control.apiserver.rest.aggregation import identity_headers
-from control.apiserver.rest.extension_discovery import api_group, sort_by_priority
-from control.client import Client, errors
-from control.client.kubeconfig import extension
-from ctl.client.config import render_config
-from protos.k8s.apiregistration_v1_pb2 import APIService
-from protos.k8s.core_v1_pb2 import ConfigMap, Namespace, Service
-from protos.k8s.meta_v1_pb2 import ObjectMeta
-from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics
+from knarr.control.api.codec import from_json
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.rest import aggregation
+from knarr.control.apiserver.rest.aggregation import identity_headers
+from knarr.control.apiserver.rest.extension_discovery import api_group, sort_by_priority
+from knarr.control.client import Client, errors
+from knarr.control.client.kubeconfig import extension
+from knarr.ctl.client.config import render_config
+from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Namespace, Service
+from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
+from knarr.protos.k8s.metrics_v1beta1_pb2 import NodeMetrics
 
 pytestmark = pytest.mark.slow
 
@@ -301,7 +301,7 @@ async def test_an_extension_server_serves_openapi_and_streams_subject_to_authori
 
 async def test_ctl_reads_objects_from_an_extension_server(cluster: Cluster, other: ExtensionServer) -> None:
     other.flunders.add("one")
-    command = [sys.executable, "-m", "ctl", f"--config={cluster.config}", "get", "flunders", "--namespace=shop"]
+    command = [sys.executable, "-m", "knarr.ctl", f"--config={cluster.config}", "get", "flunders", "--namespace=shop"]
     ctl = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
     output = (await ctl.communicate())[0].decode()
     assert output.split()[:3] == ["NAME", "AGE", "one"], output

@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from control.api.codec import to_json
-from control.api.serialization.documents import Manifest
-from control.client import Client, errors
-from control.commands.apply import apply_one
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import rbac_v1_pb2 as rbac
+from knarr.control.api.codec import to_json
+from knarr.control.api.serialization.documents import Manifest
+from knarr.control.client import Client, errors
+from knarr.control.commands.apply import apply_one
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 
 def deployment(**spec: Any) -> dict[str, Any]:

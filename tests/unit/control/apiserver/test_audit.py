@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.apiserver.main import add_arguments, options_of
-from control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
-from control.client import Client, errors
-from control.client.http.login import Login
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.control.apiserver.main import add_arguments, options_of
+from knarr.control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
+from knarr.control.client import Client, errors
+from knarr.control.client.http.login import Login
+from knarr.protos.k8s import core_v1_pb2 as core
 
 POLICY = """
 apiVersion: audit.k8s.io/v1

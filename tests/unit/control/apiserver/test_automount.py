@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.admission.service_account import MOUNT_PATH, assign_service_account
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.apiserver.admission.service_account import MOUNT_PATH, assign_service_account
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def admit(account: dict[str, Any], **spec: Any) -> core.PodSpec:

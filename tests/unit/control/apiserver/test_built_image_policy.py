@@ -2,9 +2,9 @@
 
 import pytest
 
-from control.api.serialization.documents import from_json
-from control.client import Client
-from ctl.testkit.pull_policy import policy_objects
+from knarr.control.api.serialization.documents import from_json
+from knarr.control.client import Client
+from knarr.ctl.testkit.pull_policy import policy_objects
 
 
 @pytest.mark.parametrize(

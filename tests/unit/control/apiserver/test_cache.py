@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.waiting import until_async
 
-from control.api.errors import Expired, Unavailable
-from control.apiserver.store.cache import RETENTION_S, Cache, Change
-from control.apiserver.store.storage import Stored
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.errors import Expired, Unavailable
+from knarr.control.apiserver.store.cache import RETENTION_S, Cache, Change
+from knarr.control.apiserver.store.storage import Stored
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def item(name: str, revision: int) -> Stored:
@@ -89,7 +89,7 @@ def test_old_changes_are_evicted_down_to_a_minimum(monkeypatch: pytest.MonkeyPat
     feed(cache, *range(1, 601))
     assert cache.floor == 0
     later = time.monotonic() + RETENTION_S + 1
-    monkeypatch.setattr("control.apiserver.store.cache.Change", partial(Change, at=later))
+    monkeypatch.setattr("knarr.control.apiserver.store.cache.Change", partial(Change, at=later))
     feed(cache, 601)
     assert cache.floor == 344
 

@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.kinds import by_name
-from control.apiserver.background import endpoint_reconciler
-from control.apiserver.store.feed import Feed
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import rbac_v1_pb2 as rbac
-from protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.control.api.codec import from_json
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.background import endpoint_reconciler
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
+from knarr.protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 pytestmark = pytest.mark.slow
 

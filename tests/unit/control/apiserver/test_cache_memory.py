@@ -4,16 +4,16 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.store.cache import Cache, pack
-from control.apiserver.store.storage import Stored
-from protos.k8s.core_v1_pb2 import Event, Pod
+from knarr.control.apiserver.store.cache import Cache, pack
+from knarr.control.apiserver.store.storage import Stored
+from knarr.protos.k8s.core_v1_pb2 import Event, Pod
 
 KEY = "/registry/things/default/a"
 
 
 @pytest.mark.parametrize("cls", [Pod, Event])
 def test_a_watch_resumes_from_serialized_versions(cls: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("control.apiserver.store.cache.SHRINK_AFTER_S", 0)
+    monkeypatch.setattr("knarr.control.apiserver.store.cache.SHRINK_AFTER_S", 0)
     cache, versions = Cache(), [cls(metadata={"name": "a", "resourceVersion": version}) for version in "123"]
     for revision, obj in enumerate(versions, 1):
         cache.put(Stored(KEY, obj, revision))

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.store.compaction import KEY, run_compaction
-from raftstore.client import Client, errors
+from knarr.control.apiserver.store.compaction import KEY, run_compaction
+from knarr.raftstore.client import Client, errors
 
 
 async def test_history_older_than_the_last_interval_is_compacted(store: Any) -> None:

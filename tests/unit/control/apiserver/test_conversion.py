@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from control.api import kinds
-from control.api.codec import from_json, to_json
-from control.api.kinds import by_name
-from control.client import Client, errors
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from raftstore.client import Client as Etcd
+from knarr.control.api import kinds
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.kinds import by_name
+from knarr.control.client import Client, errors
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.raftstore.client import Client as Etcd
 
 KEY = b"/registry/stable.example.com/proxies/default/"
 

@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from control.api import kinds
-from control.api.codec import from_json, to_json
-from control.api.kinds import by_kind, by_name
-from control.api.serialization.custom_objects import set_content
-from control.apiserver.store.feed import Feed
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import rbac_v1_pb2 as rbac
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from raftstore.client import Client as Etcd
+from knarr.control.api import kinds
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.kinds import by_kind, by_name
+from knarr.control.api.serialization.custom_objects import set_content
+from knarr.control.apiserver.store.feed import Feed
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.raftstore.client import Client as Etcd
 
 SPEC = {
     "type": "object",

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import DecodeError
-from control.api.errors import NotFound
-from control.api.kinds import by_name
-from control.apiserver.main import Options, apiserver
-from control.apiserver.store.encryption import ConfigError, read_encryptor
-from ctl.local.state.encryption import write_encryption
-from protos.k8s import core_v1_pb2 as core
-from raftstore.client import Client as Etcd
+from knarr.control.api.codec import DecodeError
+from knarr.control.api.errors import NotFound
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.main import Options, apiserver
+from knarr.control.apiserver.store.encryption import ConfigError, read_encryptor
+from knarr.ctl.local.state.encryption import write_encryption
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.raftstore.client import Client as Etcd
 
 SECRETS, MAPS, DEPLOYMENTS = by_name("secrets"), by_name("configmaps"), by_name("deployments")
 KEY = "/registry/secrets/default/login"

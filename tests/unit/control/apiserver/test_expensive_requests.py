@@ -14,11 +14,11 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from control.api.codec import to_json
-from control.apiserver.rest import connections
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.control.api.codec import to_json
+from knarr.control.apiserver.rest import connections
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 pytestmark = pytest.mark.slow
 

@@ -7,15 +7,15 @@ import aiohttp
 import pytest
 from support.waiting import until_async
 
-from control.apiserver.identity import AUTHENTICATED, LOCAL, User, account_groups
-from control.apiserver.requests import fair_queuing
-from control.apiserver.requests.default_flows import built_in
-from control.apiserver.requests.fair_queuing import Full, Level
-from control.apiserver.requests.flow_matching import flow_of, matches, sort_by_precedence
-from control.apiserver.requests.request import Attributes
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+from knarr.control.apiserver.identity import AUTHENTICATED, LOCAL, User, account_groups
+from knarr.control.apiserver.requests import fair_queuing
+from knarr.control.apiserver.requests.default_flows import built_in
+from knarr.control.apiserver.requests.fair_queuing import Full, Level
+from knarr.control.apiserver.requests.flow_matching import flow_of, matches, sort_by_precedence
+from knarr.control.apiserver.requests.request import Attributes
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 SCHEMAS = sort_by_precedence(obj for obj in built_in() if isinstance(obj, flowcontrol.FlowSchema))
 

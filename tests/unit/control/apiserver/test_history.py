@@ -8,19 +8,19 @@ import aiohttp
 import pytest
 from support.waiting import until_async
 
-from control.api import errors
-from control.api.kinds import by_name
-from control.apiserver.objects import reader
-from control.apiserver.store.compaction import KEY, Retention, run_compaction
-from control.apiserver.store.journal import Clock, Entry, Journal, Mark, trace_of
-from control.client import Client
-from control.insight.changes import changes
-from ctl.lib.errors import CtlError
-from ctl.verbs.insight import undo
-from protos.k8s.core_v1_pb2 import ConfigMap
-from protos.knarr import cluster_pb2 as cluster
-from protos.knarr import insight_pb2 as pb
-from raftstore.client import Client as Etcd
+from knarr.control.api import errors
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.objects import reader
+from knarr.control.apiserver.store.compaction import KEY, Retention, run_compaction
+from knarr.control.apiserver.store.journal import Clock, Entry, Journal, Mark, trace_of
+from knarr.control.client import Client
+from knarr.control.insight.changes import changes
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.insight import undo
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.protos.knarr import cluster_pb2 as cluster
+from knarr.protos.knarr import insight_pb2 as pb
+from knarr.raftstore.client import Client as Etcd
 
 
 def config(name: str = "past", **data: str) -> ConfigMap:

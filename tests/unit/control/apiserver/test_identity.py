@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from control.api.codec import from_json
-from control.api.security import revocations
-from control.client import Client, errors
+from knarr.control.api.codec import from_json
+from knarr.control.api.security import revocations
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
+from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
 from knarr.rpc.serving import TLS
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import rbac_v1_pb2 as rbac
-from protos.k8s.resource_v1_pb2 import ResourceClaim
 
 GROUP = "rbac.authorization.k8s.io"
 

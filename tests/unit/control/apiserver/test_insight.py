@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from control.api import errors, meta
-from control.api.codec import from_yaml_documents
-from control.apiserver.background import trace_export
-from control.client import Client
-from protos.k8s.core_v1_pb2 import Pod, Service
-from protos.knarr import insight_pb2 as pb
+from knarr.control.api import errors, meta
+from knarr.control.api.codec import from_yaml_documents
+from knarr.control.apiserver.background import trace_export
+from knarr.control.client import Client
+from knarr.protos.k8s.core_v1_pb2 import Pod, Service
+from knarr.protos.knarr import insight_pb2 as pb
 
 pytestmark = pytest.mark.parametrize("store_kind", ["raftstore"])
 

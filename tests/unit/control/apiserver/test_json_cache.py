@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_envelope, to_json
-from control.api.kinds import by_name
-from control.apiserver.objects.reader import Event, Listing
-from control.apiserver.rest.json_cache import STORED, JsonCache
-from control.apiserver.rest.negotiation import PROTOBUF, Form
-from control.apiserver.rest.responses import STEP, list_response
-from control.apiserver.rest.tables import partial
-from control.apiserver.rest.watch import Renderer
-from control.apiserver.store.cache import Change
-from control.apiserver.store.storage import Stored
-from protos.k8s.core_v1_pb2 import ConfigMap, Node, Pod
+from knarr.control.api.codec import from_envelope, to_json
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.objects.reader import Event, Listing
+from knarr.control.apiserver.rest.json_cache import STORED, JsonCache
+from knarr.control.apiserver.rest.negotiation import PROTOBUF, Form
+from knarr.control.apiserver.rest.responses import STEP, list_response
+from knarr.control.apiserver.rest.tables import partial
+from knarr.control.apiserver.rest.watch import Renderer
+from knarr.control.apiserver.store.cache import Change
+from knarr.control.apiserver.store.storage import Stored
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Node, Pod
 
 
 def pod(version: str, uid: str = "u", **labels: str) -> Any:
@@ -101,6 +101,6 @@ def test_objects_that_are_no_longer_read_are_dropped(monkeypatch: pytest.MonkeyP
     deleted, other = (Pod(metadata={"uid": uid, "resourceVersion": "1"}) for uid in "ab")
     text = cache.of(deleted)
     assert cache.of(deleted) is text
-    monkeypatch.setattr("control.apiserver.rest.json_cache.CLEAR_S", 0)
+    monkeypatch.setattr("knarr.control.apiserver.rest.json_cache.CLEAR_S", 0)
     cache.of(other)
     assert cache.of(deleted) is not text

@@ -6,11 +6,11 @@ from typing import Any
 import grpc
 import pytest
 
-from control.api import errors
-from control.apiserver.kubelets import GrpcKubelet
-from protos.knarr import node_pb2_grpc
-from protos.knarr import stream_pb2 as stream
-from protos.knarr.node_pb2 import StatsResponse
+from knarr.control.api import errors
+from knarr.control.apiserver.kubelets import GrpcKubelet
+from knarr.protos.knarr import node_pb2_grpc
+from knarr.protos.knarr import stream_pb2 as stream
+from knarr.protos.knarr.node_pb2 import StatsResponse
 
 
 class ExitedContainer(node_pb2_grpc.NodeServicer):

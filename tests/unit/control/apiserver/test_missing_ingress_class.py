@@ -3,9 +3,9 @@
 import pytest
 from support.waiting import until_async
 
-from control.api.networking.ingress import CONTROLLER, LEGACY_CLASS, is_served
-from control.client import Client
-from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
+from knarr.control.api.networking.ingress import CONTROLLER, LEGACY_CLASS, is_served
+from knarr.control.client import Client
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
 
 @pytest.mark.parametrize("by_annotation", [False, True])

@@ -10,20 +10,20 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from control.api import errors
-from control.api.codec import to_envelope
-from control.api.kinds import by_name
-from control.apiserver.background import endpoint_reconciler
-from control.apiserver.background.service_cidrs import repair
-from control.apiserver.main import Options, apiserver
-from control.apiserver.objects import allocation
-from control.apiserver.objects.reader import select
-from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.service_allocator import claims_of
-from control.apiserver.store.storage import Storage, key_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
-from raftstore.client import Client as Etcd
+from knarr.control.api import errors
+from knarr.control.api.codec import to_envelope
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.background import endpoint_reconciler
+from knarr.control.apiserver.background.service_cidrs import repair
+from knarr.control.apiserver.main import Options, apiserver
+from knarr.control.apiserver.objects import allocation
+from knarr.control.apiserver.objects.reader import select
+from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.service_allocator import claims_of
+from knarr.control.apiserver.store.storage import Storage, key_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
+from knarr.raftstore.client import Client as Etcd
 
 pytestmark = pytest.mark.slow
 

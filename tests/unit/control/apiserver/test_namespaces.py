@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from control.apiserver.background import namespace_deletion
-from control.client import Client
-from protos.k8s.core_v1_pb2 import ConfigMap, Namespace
+from knarr.control.apiserver.background import namespace_deletion
+from knarr.control.client import Client
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Namespace
 
 
 @pytest.fixture

@@ -19,13 +19,13 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from control.api.codec import from_json, to_envelope
-from control.api.kinds import by_kind
-from control.apiserver.rest.negotiation import PROTOBUF
-from control.apiserver.rest.paths import path_of
-from control.client import Client, errors
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
-from protos.k8s.rbac_v1_pb2 import ClusterRole, ClusterRoleBinding
+from knarr.control.api.codec import from_json, to_envelope
+from knarr.control.api.kinds import by_kind
+from knarr.control.apiserver.rest.negotiation import PROTOBUF
+from knarr.control.apiserver.rest.paths import path_of
+from knarr.control.client import Client, errors
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, ClusterRoleBinding
 
 MERGE = "application/merge-patch+json"
 CASES_DIR = Path(__file__).with_name("lifecycles")

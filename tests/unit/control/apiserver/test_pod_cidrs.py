@@ -3,10 +3,10 @@
 from ipaddress import ip_network
 from random import Random
 
-from control.apiserver.objects.pod_cidrs import NODES, PodRanges
-from control.apiserver.store.cache import Cache
-from control.apiserver.store.storage import Stored
-from protos.k8s.core_v1_pb2 import Node
+from knarr.control.apiserver.objects.pod_cidrs import NODES, PodRanges
+from knarr.control.apiserver.store.cache import Cache
+from knarr.control.apiserver.store.storage import Stored
+from knarr.protos.k8s.core_v1_pb2 import Node
 
 
 def test_a_node_is_found_if_and_only_if_its_range_overlaps() -> None:

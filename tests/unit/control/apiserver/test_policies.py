@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 import yaml
 
-from control.api import kinds
-from control.api.cel import budget
-from control.api.codec import from_json, to_json
-from control.api.defaults import set_defaults
-from control.api.validation import validate
-from control.client import Client, errors
-from protos.k8s.rbac_v1_pb2 import RoleBinding
+from knarr.control.api import kinds
+from knarr.control.api.cel import budget
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.validation import validate
+from knarr.control.client import Client, errors
+from knarr.protos.k8s.rbac_v1_pb2 import RoleBinding
 
 pytestmark = pytest.mark.slow
 
@@ -327,7 +327,6 @@ async def test_a_bundle_of_a_policy_and_a_definition_with_rules_works(client: Cl
 
 
 def test_components_do_not_import_the_cel_parser_at_startup() -> None:
-    code = (
-        "import sys, control.apiserver.main, control.scheduler.main; sys.exit('control.api.cel.syntax' in sys.modules)"
-    )
+    code = "import sys, knarr.control.apiserver.main, knarr.control.scheduler.main\n"
+    code += "sys.exit('knarr.control.api.cel.syntax' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)

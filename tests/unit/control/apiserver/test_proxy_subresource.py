@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 from yarl import URL
 
-from control.apiserver.rest import link_rewriting
+from knarr.control.apiserver.rest import link_rewriting
 
 DEFAULT_NAMESPACE = "/api/v1/namespaces/default"
 

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.auth.default_roles import AUTOUPDATE, EDIT, VIEW, built_in, reconcile_role
-from control.apiserver.auth.rbac import allows, covers
-from protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
+from knarr.control.apiserver.auth.default_roles import AUTOUPDATE, EDIT, VIEW, built_in, reconcile_role
+from knarr.control.apiserver.auth.rbac import allows, covers
+from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 
 
 def rule(verbs: str, groups: str = "core", resources: str = "", names: str = "", urls: str = "") -> PolicyRule:

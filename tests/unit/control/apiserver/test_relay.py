@@ -11,16 +11,16 @@ import grpc
 import pytest
 from support import reservations
 
-from control.api.codec import from_json
-from control.client import Client, errors
-from control.client.http.login import Login
+from knarr.control.api.codec import from_json
+from knarr.control.client import Client, errors
+from knarr.control.client.http.login import Login
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
+from knarr.protos.knarr import node_pb2, node_pb2_grpc
+from knarr.protos.knarr import stream_pb2 as stream
 from knarr.rpc.serving import new_server
 from knarr.streams.spdy.codec import Data, Spdy
 from knarr.streams.spdy.forwarding import TUNNEL
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
-from protos.knarr import node_pb2, node_pb2_grpc
-from protos.knarr import stream_pb2 as stream
 
 pytestmark = pytest.mark.slow
 

@@ -9,20 +9,20 @@ from typing import Any
 import aiohttp
 import pytest
 
-from control.api import meta
-from control.api.codec import MAGIC, from_envelope, to_envelope, to_json
-from control.api.formats import times
-from control.api.kinds import KNOWN, by_name
-from control.apiserver.rest import bodies, negotiation, paths, swagger
-from control.apiserver.rest.health import Health
-from control.client import Client
-from control.client.http.login import Login
+from knarr.control.api import meta
+from knarr.control.api.codec import MAGIC, from_envelope, to_envelope, to_json
+from knarr.control.api.formats import times
+from knarr.control.api.kinds import KNOWN, by_name
+from knarr.control.apiserver.rest import bodies, negotiation, paths, swagger
+from knarr.control.apiserver.rest.health import Health
+from knarr.control.client import Client
+from knarr.control.client.http.login import Login
 from knarr.installation.release import release
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.meta_v1_pb2 import DeleteOptions
-from protos.k8s.runtime_pb2 import Unknown
-from raftstore.client import Client as Etcd
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.meta_v1_pb2 import DeleteOptions
+from knarr.protos.k8s.runtime_pb2 import Unknown
+from knarr.raftstore.client import Client as Etcd
 
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json"
 PODS = "/api/v1/namespaces/default/pods"

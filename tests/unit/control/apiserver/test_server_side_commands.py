@@ -11,18 +11,18 @@ from typing import Any
 
 import pytest
 
-from control.client import Client
-from ctl.client.config import render_config
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.apps_v1_pb2 import Deployment
+from knarr.control.client import Client
+from knarr.ctl.client.config import render_config
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
 
 pytestmark = pytest.mark.slow
 
 RUN = """
 import io, json, sys
 from contextlib import redirect_stderr, redirect_stdout
-from ctl.lib.errors import report
-from ctl.main import run
+from knarr.ctl.lib.errors import report
+from knarr.ctl.main import run
 told = []
 for line in json.loads(sys.argv[2]):
     code = 0
@@ -37,7 +37,7 @@ print(json.dumps(told))
 MODULES = """
 import sys
 before = set(sys.modules)
-from ctl.main import run
+from knarr.ctl.main import run
 for line in sys.argv[2:]:
     run([sys.argv[1], *line.split()])
 print(*{*sys.modules} - before)
@@ -223,15 +223,15 @@ async def test_fast_path_commands_import_only_these_modules(state: Path) -> None
     assert {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")} == {
         *("__future__", "_json", "_socket", "_ssl", "_struct", "gc", "struct", "types")
     }
-    others = [name for name in loaded if not name.startswith("ctl.verbs.fastpath")]
-    assert not [name for name in others if name.startswith(("ctl.verbs.", "protos.k8s"))]
+    others = [name for name in loaded if not name.startswith("knarr.ctl.verbs.fastpath")]
+    assert not [name for name in others if name.startswith(("knarr.ctl.verbs.", "knarr.protos.k8s"))]
 
 
 async def test_server_side_and_client_side_watches_print_the_same(
     state: Path, store: Any, make_server: Any, authority: Any
 ) -> None:
     address = json.loads((state / "config").read_text())["clusters"][0]["cluster"]["server"]
-    program = "import sys; from ctl.main import main; main()"
+    program = "import sys; from knarr.ctl.main import main; main()"
     command = [sys.executable, "-c", program, f"--state-dir={state}"]
     environment = {name: value for name, value in os.environ.items() if name != "KUBECONFIG"}
     watchers = [
@@ -289,7 +289,7 @@ async def test_events_are_watched_in_any_format(state: Path) -> None:
 
     subject = {"kind": "Pod", "name": "watched", "namespace": "default"}
     await record("first")
-    argv = ["-m", "ctl", f"--state-dir={state}", "events", "--for=pod/watched", "--watch", "-o=name"]
+    argv = ["-m", "knarr.ctl", f"--state-dir={state}", "events", "--for=pod/watched", "--watch", "-o=name"]
     process = await asyncio.create_subprocess_exec(sys.executable, *argv, stdout=-1)
     try:
         assert process.stdout and await process.stdout.readline() == b"event/first\n"

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api.errors import InternalError
-from control.apiserver.objects.service_allocator import Allocator, NotAvailable, claims_of
-from protos.k8s.core_v1_pb2 import Service
+from knarr.control.api.errors import InternalError
+from knarr.control.apiserver.objects.service_allocator import Allocator, NotAvailable, claims_of
+from knarr.protos.k8s.core_v1_pb2 import Service
 
 
 def service(type_: str = "ClusterIP", ip: str = "", node_port: int = 0) -> Service:

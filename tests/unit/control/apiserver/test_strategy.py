@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.kinds import by_message
-from control.api.meta import copy_of
-from control.apiserver.admission.strategy import prepare, prepare_create, prepare_update
-from protos.k8s.apiregistration_v1_pb2 import APIService
-from protos.k8s.core_v1_pb2 import Node, PersistentVolume, Pod, Service
-from protos.k8s.meta_v1_pb2 import Time
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kinds import by_message
+from knarr.control.api.meta import copy_of
+from knarr.control.apiserver.admission.strategy import prepare, prepare_create, prepare_update
+from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
+from knarr.protos.k8s.core_v1_pb2 import Node, PersistentVolume, Pod, Service
+from knarr.protos.k8s.meta_v1_pb2 import Time
 
 
 def test_a_service_drops_fields_that_its_new_type_does_not_use() -> None:

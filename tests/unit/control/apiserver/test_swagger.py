@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.custom.definitions import kinds_of
-from control.api.kinds import Kinds
-from control.apiserver.rest import swagger
-from protos.k8s import openapi_v2_pb2 as pb
+from knarr.control.api.codec import from_json
+from knarr.control.api.custom.definitions import kinds_of
+from knarr.control.api.kinds import Kinds
+from knarr.control.apiserver.rest import swagger
+from knarr.protos.k8s import openapi_v2_pb2 as pb
 
 TAB = "com.example.stable.v1.CronTab"
 SPEC = {

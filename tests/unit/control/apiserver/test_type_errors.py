@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.objects.type_errors import type_error_message
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.apiserver.objects.type_errors import type_error_message
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def pod(**container: Any) -> Any:

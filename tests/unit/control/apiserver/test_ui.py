@@ -10,9 +10,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from control.apiserver.identity import User
-from control.apiserver.ui.sessions import INVITATION_S, SESSION_S, Sessions
-from control.client import Client, errors
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.ui.sessions import INVITATION_S, SESSION_S, Sessions
+from knarr.control.client import Client, errors
 from knarr.linux.socket_owner import find_owner, owner_of
 from knarr.streams import bearer
 

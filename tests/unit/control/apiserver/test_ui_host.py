@@ -13,11 +13,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from control.apiserver.identity import User
-from control.apiserver.ui.host import MULTIPLEXED, Host
-from control.apiserver.ui.sessions import Sessions
-from control.client import Client
 from knarr.containers.engine_access import key_file, proof_of
+from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.ui.host import MULTIPLEXED, Host
+from knarr.control.apiserver.ui.sessions import Sessions
+from knarr.control.client import Client
 
 ID = "a" * 64
 CONTAINER = {

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from control.apiserver import ui
-from ctl.dev.status import ServiceStatus, to_document
-from ctl.projects.watch.builder import Build
+from knarr.control.apiserver import ui
+from knarr.ctl.dev.status import ServiceStatus, to_document
+from knarr.ctl.projects.watch.builder import Build
 from tests.support import crash_loops
 
 NODE = shutil.which("node")

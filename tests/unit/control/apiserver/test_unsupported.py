@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
-from control.api.codec import from_json, to_json
-from control.api.kinds import by_name
-from control.apiserver.admission.warnings import check_and_warn
-from control.client import Client, errors
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.admission.warnings import check_and_warn
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 LABELED = {"containers": [{"name": "c", "image": "i"}], "securityContext": {"seLinuxOptions": {"level": "s0"}}}
 PATH = "spec.securityContext.seLinuxOptions"

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from control.apiserver.rest.discovery_handler import version
+from knarr.control.apiserver.rest.discovery_handler import version
 
 
 @pytest.mark.parametrize(("machine", "platform"), [("x86_64", "linux/amd64"), ("aarch64", "linux/arm64")])

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.apiserver.rest.responses import status_json
-from control.client import Client, WatchEvent, errors
-from protos.k8s import core_v1_pb2 as core
-from raftstore.client import Client as Etcd
+from knarr.control.api.codec import from_json
+from knarr.control.apiserver.rest.responses import status_json
+from knarr.control.client import Client, WatchEvent, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.raftstore.client import Client as Etcd
 
 
 def config_map(name: str, namespace: str = "default", **labels: str) -> core.ConfigMap:
@@ -105,7 +105,7 @@ async def test_pages_are_pinned_to_the_first_ones_version(client: Client) -> Non
 async def test_a_list_can_continue_inconsistently_after_its_revision_is_compacted(
     client: Client, server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("control.apiserver.store.cache.Cache.items_at", lambda *_: None)
+    monkeypatch.setattr("knarr.control.apiserver.store.cache.Cache.items_at", lambda *_: None)
     for index in range(4):
         await client.create(config_map(f"c{index}"))
     page = await client.list(core.ConfigMap, namespace="default", limit=2)

@@ -12,11 +12,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from control.api.admission.matching import Resource, matches_rules
-from control.api.codec import from_json, to_json
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.admissionregistration_v1_pb2 import (
+from knarr.control.api.admission.matching import Resource, matches_rules
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     MutatingWebhookConfiguration,
     Rule,
     RuleWithOperations,

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from control.api import errors
-from control.api.pods.images import KINDS, images_of
-from control.api.serialization.custom_objects import message_class, set_content
-from control.api.serialization.decode import from_json
-from control.client import Client
-from protos.k8s.apps_v1_pb2 import ControllerRevision
-from protos.k8s.core_v1_pb2 import PodTemplate
+from knarr.control.api import errors
+from knarr.control.api.pods.images import KINDS, images_of
+from knarr.control.api.serialization.custom_objects import message_class, set_content
+from knarr.control.api.serialization.decode import from_json
+from knarr.control.client import Client
+from knarr.protos.k8s.apps_v1_pb2 import ControllerRevision
+from knarr.protos.k8s.core_v1_pb2 import PodTemplate
 
 SPEC = {
     "containers": [{"name": "app", "image": "app:1"}],

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from control.apiserver.requests.write_pacing import BATCH, PAUSE, WritePacer
+from knarr.control.apiserver.requests.write_pacing import BATCH, PAUSE, WritePacer
 
 
 async def test_reads_are_served_between_batches_of_writes() -> None:

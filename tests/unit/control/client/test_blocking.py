@@ -7,16 +7,16 @@ from typing import Any, TypeVar
 
 import pytest
 
-from control.api.errors import not_found
-from control.api.kinds import by_name
-from control.apiserver.rpc.grpc_errors import abort
-from control.client import Client, errors
+from knarr.control.api.errors import not_found
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.rpc.grpc_errors import abort
+from knarr.control.client import Client, errors
+from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.knarr import cluster_pb2 as pb
+from knarr.protos.knarr.cluster_pb2_grpc import ClusterServicer, add_ClusterServicer_to_server
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
 from knarr.rpc.lite_tls import Files
 from knarr.rpc.serving import TLS, new_server
-from protos.k8s.core_v1_pb2 import Pod
-from protos.knarr import cluster_pb2 as pb
-from protos.knarr.cluster_pb2_grpc import ClusterServicer, add_ClusterServicer_to_server
 
 T = TypeVar("T")
 

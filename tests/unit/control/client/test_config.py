@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from control.client.config import ConfigError, read_target
+from knarr.control.client.config import ConfigError, read_target
 
 CONFIG = """
 apiVersion: v1

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from support.waiting import until_async
 
-from control.client import Client, LeaderElector, election, errors
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client, LeaderElector, election, errors
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 @pytest.fixture

@@ -15,12 +15,12 @@ import pytest
 from support.reservations import free_port
 from support.waiting import until, until_async
 
-from control.client import Client, Informer, errors, failover
-from control.client.failover import READS, STREAMS, Failover
+from knarr.control.client import Client, Informer, errors, failover
+from knarr.control.client.failover import READS, STREAMS, Failover
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import cluster_pb2 as pb
+from knarr.protos.knarr.stream_pb2 import LogChunk, LogRequest
 from knarr.rpc.blocking_client import CallFailed, run_blocking
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import cluster_pb2 as pb
-from protos.knarr.stream_pb2 import LogChunk, LogRequest
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,7 @@ class Apiserver:
 
     def __init__(self, store_url: str, log: Path) -> None:
         self.address = f"127.0.0.1:{free_port()}"
-        command = [sys.executable, "-m", "control", "apiserver", f"--store-endpoints={store_url}"]
+        command = [sys.executable, "-m", "knarr.control", "apiserver", f"--store-endpoints={store_url}"]
         with log.open("ab") as output:
             self.process = subprocess.Popen([*command, f"--listen={self.address}"], stdout=output, stderr=output)
 

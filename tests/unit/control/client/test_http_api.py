@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from control.api.kinds import KNOWN, Kinds
-from control.client import Client, errors
-from control.client.http.cluster import RETRIES_MAX, HttpCluster
-from control.client.http.messages import JSON, Call, Reply
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.kinds import KNOWN, Kinds
+from knarr.control.client import Client, errors
+from knarr.control.client.http.cluster import RETRIES_MAX, HttpCluster
+from knarr.control.client.http.messages import JSON, Call, Reply
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NODES = {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"}, "items": []}
 BUSY = {"kind": "Status", "apiVersion": "v1", "reason": "TooManyRequests", "code": 429, "message": "try again"}

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from support.clocks import run_in_virtual_time
 
-from control.api import meta
-from control.api.codec import from_json
-from control.client import Client, Informer, LeaderElector, errors
-from control.client.election import LEASE_S
-from protos.k8s import coordination_v1_pb2 as coordination
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.client import Client, Informer, LeaderElector, errors
+from knarr.control.client.election import LEASE_S
+from knarr.protos.k8s import coordination_v1_pb2 as coordination
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 @pytest.fixture
@@ -90,7 +90,9 @@ async def test_an_informer_survives_a_server_restart_and_reports_only_difference
 
 
 async def test_one_leads_and_another_takes_over_when_it_stops(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("control.client.election.RENEW_AT", 0.001)  # frequent renewals of a lease that cannot expire
+    monkeypatch.setattr(
+        "knarr.control.client.election.RENEW_AT", 0.001
+    )  # frequent renewals of a lease that cannot expire
     order: list[str] = []
     elected = asyncio.Event()
 

@@ -19,8 +19,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from ctl.lib.errors import report
-from ctl.main import run
+from knarr.ctl.lib.errors import report
+from knarr.ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=Path(sys.executable).parent) or shutil.which("kubectl")
 pytestmark = pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")
@@ -220,7 +220,7 @@ def test_ctl_reads_a_kubeconfig_as_kubectl_does(case, site, tmp_path, monkeypatc
         text = text.replace(f"<{name}>", str(value))
     (tmp_path / "first").write_text("contexts: [{name: x, context: {cluster: c, user: u}}]")
     monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/first:{directory}/config")
-    monkeypatch.setattr("ctl.local.state.layout.DEFAULT_STATE_DIR", tmp_path / "no-cluster")
+    monkeypatch.setattr("knarr.ctl.local.state.layout.DEFAULT_STATE_DIR", tmp_path / "no-cluster")
     monkeypatch.delenv("KNARR_STATE_DIR", raising=False)
     monkeypatch.setattr(os, "isatty", lambda _: False)
     arguments, outcomes = ["--context=x", "get", "--raw=/healthz"], []

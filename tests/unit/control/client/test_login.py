@@ -15,9 +15,9 @@ import pytest
 from aiohttp import web
 from support.reservations import free_port as another_port
 
-from control.client import Client, errors
-from control.client.config import read_target
-from control.client.http import async_transport
+from knarr.control.client import Client, errors
+from knarr.control.client.config import read_target
+from knarr.control.client.http import async_transport
 
 NODES = {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"}, "items": []}
 
@@ -151,7 +151,7 @@ async def test_a_plugins_certificate_is_renewed_before_it_expires(
             status["expirationTimestamp"] = f"{year}-01-01T00:00:00Z"
             (tmp_path / "issued").write_text(json.dumps({"kind": "ExecCredential", "status": status}))
             await _list_nodes(client, blocking)
-            monkeypatch.setattr("control.client.http.login.time", SimpleNamespace(time=lambda: 5e9))  # in 2128
+            monkeypatch.setattr("knarr.control.client.http.login.time", SimpleNamespace(time=lambda: 5e9))  # in 2128
     assert [name for _, name in requests] == ["old", "new"]
 
 
@@ -178,7 +178,7 @@ async def test_the_first_requests_share_their_connections(
 
 
 async def _list_nodes(client: Client, blocking: bool) -> None:
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
     async def request() -> None:
         assert (await client.list(core.Node)).resource_version == "7"

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.client import Client
-from control.controllers import main as controllers
-from control.scheduler import main as scheduler
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.control.client import Client
+from knarr.control.controllers import main as controllers
+from knarr.control.scheduler import main as scheduler
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NODE = {
     "apiVersion": "v1",

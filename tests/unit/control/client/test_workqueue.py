@@ -5,7 +5,7 @@ import asyncio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from control.client import WorkQueue
+from knarr.control.client import WorkQueue
 
 
 async def test_keys_are_deduplicated_and_returned_in_order() -> None:

@@ -7,25 +7,25 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.client import Client
-from control.controllers.autoscaling.autoscaler import AutoscalerController
-from control.controllers.cleanup.garbage_collector import GarbageCollector
-from control.controllers.cleanup.pod_gc import PodGCController
-from control.controllers.controller import Environment
-from control.controllers.network.endpoints import EndpointsController
-from control.controllers.network.endpointslices import EndpointSliceController
-from control.controllers.network.gateway import GatewayController
-from control.controllers.network.ingress import IngressController
-from control.controllers.network.load_balancer import ServiceLBController
-from control.controllers.network.mirroring import MirroringController
-from control.controllers.nodes.lifecycle import NodeController
-from control.controllers.workloads.daemonset import DaemonSetController
-from control.controllers.workloads.deployment import DeploymentController
-from control.controllers.workloads.disruption import DisruptionController
-from control.controllers.workloads.replicaset import ReplicaSetController, ReplicationManager
-from control.controllers.workloads.statefulset import StatefulSetController
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.control.client import Client
+from knarr.control.controllers.autoscaling.autoscaler import AutoscalerController
+from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
+from knarr.control.controllers.cleanup.pod_gc import PodGCController
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.network.endpoints import EndpointsController
+from knarr.control.controllers.network.endpointslices import EndpointSliceController
+from knarr.control.controllers.network.gateway import GatewayController
+from knarr.control.controllers.network.ingress import IngressController
+from knarr.control.controllers.network.load_balancer import ServiceLBController
+from knarr.control.controllers.network.mirroring import MirroringController
+from knarr.control.controllers.nodes.lifecycle import NodeController
+from knarr.control.controllers.workloads.daemonset import DaemonSetController
+from knarr.control.controllers.workloads.deployment import DeploymentController
+from knarr.control.controllers.workloads.disruption import DisruptionController
+from knarr.control.controllers.workloads.replicaset import ReplicaSetController, ReplicationManager
+from knarr.control.controllers.workloads.statefulset import StatefulSetController
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NOW = 1_000_000.0
 

@@ -10,24 +10,24 @@ import pytest
 from support.csi_driver import NAME, ZONE, HostPath, Sidecars
 from support.waiting import until_async
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.storage import claims
-from control.api.storage.attachments import attachment_name, name_on_node
-from control.client import Client, errors
-from control.controllers.controller import Environment
-from control.controllers.storage.attachments import AttachmentController, plan
-from control.controllers.storage.claims import ClaimController
-from control.controllers.storage.volumes import VolumeController
-from control.kubelet.storage.csi.mounter import Mounter
-from control.kubelet.storage.csi.ownership import set_volume_ownership
-from control.kubelet.storage.csi.plugins import describe
-from control.kubelet.storage.mounts import is_mounted, unmount
-from control.scheduler.provisioning import provisioning_of
-from control.scheduler.scheduler import Scheduler
-from control.scheduler.volumelimits import has_room
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.storage import claims
+from knarr.control.api.storage.attachments import attachment_name, name_on_node
+from knarr.control.client import Client, errors
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.storage.attachments import AttachmentController, plan
+from knarr.control.controllers.storage.claims import ClaimController
+from knarr.control.controllers.storage.volumes import VolumeController
+from knarr.control.kubelet.storage.csi.mounter import Mounter
+from knarr.control.kubelet.storage.csi.ownership import set_volume_ownership
+from knarr.control.kubelet.storage.csi.plugins import describe
+from knarr.control.kubelet.storage.mounts import is_mounted, unmount
+from knarr.control.scheduler.provisioning import provisioning_of
+from knarr.control.scheduler.scheduler import Scheduler
+from knarr.control.scheduler.volumelimits import has_room
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment
 
 Until = Callable[..., Any]
 

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.controllers.autoscaling.behavior import History, Recommendation, apply_behavior
+from knarr.control.api.codec import from_json
+from knarr.control.controllers.autoscaling.behavior import History, Recommendation, apply_behavior
 
 STEP_S = 60
 

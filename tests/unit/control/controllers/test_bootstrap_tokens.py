@@ -6,11 +6,11 @@ import time
 import pytest
 from support.waiting import until_async
 
-from control.api.security import jointokens
-from control.client import Client, errors
-from control.controllers.auth.bootstrap_tokens import JoinTokenController
-from control.controllers.controller import Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.security import jointokens
+from knarr.control.client import Client, errors
+from knarr.control.controllers.auth.bootstrap_tokens import JoinTokenController
+from knarr.control.controllers.controller import Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 TOKEN = jointokens.Token("abcdef", "0123456789abcdef")
 

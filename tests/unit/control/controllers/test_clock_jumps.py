@@ -5,11 +5,11 @@ import time
 
 import pytest
 
-from control.client import Client
-from control.controllers.controller import Environment
-from control.controllers.nodes.lifecycle import NodeController
 from knarr.concurrency import clock
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.nodes.lifecycle import NodeController
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 async def test_delayed_keys_are_due_after_a_jump_and_nodes_stay_ready(

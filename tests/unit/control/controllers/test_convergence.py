@@ -10,15 +10,15 @@ from itertools import count
 
 import pytest
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.controllers.jobs import cronjob_plan, job_plan
-from control.controllers.jobs.tracking import TRACKING
-from control.controllers.workloads import daemonset_plan, deployment_plan, replicaset_plan, statefulset_plan
-from control.controllers.workloads.ownership import is_active, pod_from
-from control.controllers.workloads.revisions import HASH_LABEL, build_history
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.controllers.jobs import cronjob_plan, job_plan
+from knarr.control.controllers.jobs.tracking import TRACKING
+from knarr.control.controllers.workloads import daemonset_plan, deployment_plan, replicaset_plan, statefulset_plan
+from knarr.control.controllers.workloads.ownership import is_active, pod_from
+from knarr.control.controllers.workloads.revisions import HASH_LABEL, build_history
+from knarr.protos.k8s import core_v1_pb2 as core
 
 SEEDS = [*range(50), 157]
 """With 157, a StatefulSet is scaled down past two failed pods."""

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.controllers.jobs.cronjob_plan import DUE_AT, MANUAL, new_job, reconcile
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.controllers.jobs.cronjob_plan import DUE_AT, MANUAL, new_job, reconcile
 
 
 def at(text: str) -> int:

@@ -8,10 +8,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from support.waiting import until_async
 
-from control.client import Client, errors
-from control.controllers.auth.csr_cleaner import CSRCleanerController, expires_at
-from control.controllers.controller import Environment
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.control.client import Client, errors
+from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController, expires_at
+from knarr.control.controllers.controller import Environment
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 
 def test_a_pending_request_expires_after_a_day_and_a_decided_one_after_an_hour() -> None:

@@ -7,13 +7,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.controllers.workloads.daemonset_plan import Actions, Backoff, node_of, reconcile
-from control.controllers.workloads.ownership import is_active
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.controllers.workloads.daemonset_plan import Actions, Backoff, node_of, reconcile
+from knarr.control.controllers.workloads.ownership import is_active
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NOW = 1_000_000.0
 

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api import meta
-from control.api.codec import from_json
-from control.controllers.workloads.deployment_plan import (
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.controllers.workloads.deployment_plan import (
     DESIRED,
     HASH_LABEL,
     REVISION,
@@ -17,7 +17,7 @@ from control.controllers.workloads.deployment_plan import (
     is_complete,
     reconcile,
 )
-from protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import apps_v1_pb2 as apps
 
 NOW = 1_000_000.0
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"

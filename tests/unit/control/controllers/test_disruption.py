@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.controllers.workloads.disruption import DELETION_S, Scale, assess
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.controllers.workloads.disruption import DELETION_S, Scale, assess
+from knarr.protos.k8s import core_v1_pb2 as core
 
 Make = Callable[[dict[str, Any]], Any]
 

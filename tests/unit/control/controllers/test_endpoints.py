@@ -5,11 +5,11 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.controllers.network import mirroring
-from control.controllers.network.endpoints import desired_endpoints, desired_subsets
-from control.controllers.network.endpointslices import ENDPOINTS_MAX, plan_slices
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import discovery_v1_pb2 as discovery
+from knarr.control.controllers.network import mirroring
+from knarr.control.controllers.network.endpoints import desired_endpoints, desired_subsets
+from knarr.control.controllers.network.endpointslices import ENDPOINTS_MAX, plan_slices
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import discovery_v1_pb2 as discovery
 
 
 def test_ready_unready_terminating_finished(service: Any, pod: Any) -> None:

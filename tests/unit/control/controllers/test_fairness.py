@@ -10,11 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from control.client import Client, WorkQueue, watchdog
-from control.client.rate_limiter import CREDIT_S, VISIT_S, KeyRateLimiter
-from control.client.shared_informer import SharedInformer
-from control.controllers.controller import Controller, Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client, WorkQueue, watchdog
+from knarr.control.client.rate_limiter import CREDIT_S, VISIT_S, KeyRateLimiter
+from knarr.control.client.shared_informer import SharedInformer
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def requeue_forever(controller: Controller) -> None:
@@ -145,7 +145,7 @@ def test_the_rate_limiter_charges_work_and_forgets_old_keys() -> None:
 
 def test_the_timer_does_not_outlive_the_program() -> None:
     program = """
-from control.client import watchdog
+from knarr.control.client import watchdog
 
 class Last:
     def __del__(self):

@@ -6,14 +6,14 @@ import pytest
 from support.controller_pods import exactly, no_pods
 from support.waiting import until_async
 
-from control.api import meta
-from control.client import Client, errors
-from control.controllers.cleanup.garbage_collector import GarbageCollector, Verdict, classify, orphans_dependents
-from control.controllers.controller import Environment
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.control.api import meta
+from knarr.control.client import Client, errors
+from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector, Verdict, classify, orphans_dependents
+from knarr.control.controllers.controller import Environment
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 
 async def test_foreground_deletion_waits_for_the_pods(client: Client, controllers: Environment, rc: Any) -> None:

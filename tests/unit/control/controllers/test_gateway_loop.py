@@ -5,14 +5,14 @@ from typing import Any
 from support.gateway_api import VERSION, crds, gateway, grant, listener, manifest, route, service, tls_secret
 from support.waiting import until_async
 
-from control.api.gateway import names
-from control.api.gateway.status import status_of
-from control.api.kinds import KNOWN, message_type
-from control.client import Client, errors
-from control.controllers.controller import Environment
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-from protos.k8s.authorization_v1_pb2 import SubjectAccessReview
+from knarr.control.api.gateway import names
+from knarr.control.api.gateway.status import status_of
+from knarr.control.api.kinds import KNOWN, message_type
+from knarr.control.client import Client, errors
+from knarr.control.controllers.controller import Environment
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from knarr.protos.k8s.authorization_v1_pb2 import SubjectAccessReview
 
 
 async def node_may_watch(client: Client, resource: str, namespace: str = "", name: str = "") -> bool:

@@ -5,11 +5,11 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api import meta
-from control.api.formats.selectors import from_message
-from control.client.store import Store
-from control.controllers.indexers import SelectorIndex, list_selected
-from protos.k8s.apps_v1_pb2 import ReplicaSet
+from knarr.control.api import meta
+from knarr.control.api.formats.selectors import from_message
+from knarr.control.client.store import Store
+from knarr.control.controllers.indexers import SelectorIndex, list_selected
+from knarr.protos.k8s.apps_v1_pb2 import ReplicaSet
 
 KEYS, VALUES = st.sampled_from("abc"), st.sampled_from(["", "x", "y"])
 LABELS = st.dictionaries(KEYS, VALUES)

@@ -5,10 +5,10 @@ from ipaddress import IPv4Network
 
 from support.waiting import until_async
 
-from control.client import Client, errors
-from control.controllers.controller import Environment
-from control.controllers.nodes.ipam import NodeIPAMController, free_range, natural_sort_key
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client, errors
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.nodes.ipam import NodeIPAMController, free_range, natural_sort_key
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def test_the_next_range_is_allocated_before_freed_ones_are_reused() -> None:

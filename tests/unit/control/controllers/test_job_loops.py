@@ -11,15 +11,15 @@ import pytest
 from support.controller_pods import wait_for_events
 from support.waiting import until_async
 
-from control.api import meta
-from control.client import Client, errors
-from control.controllers.cleanup.garbage_collector import GarbageCollector
-from control.controllers.controller import Environment
-from control.controllers.jobs.cronjob import CronJobController
-from control.controllers.jobs.job import JobController, OrphanedPodController
-from control.controllers.jobs.tracking import TRACKING
-from protos.k8s import batch_v1_pb2 as batch
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.client import Client, errors
+from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.jobs.cronjob import CronJobController
+from knarr.control.controllers.jobs.job import JobController, OrphanedPodController
+from knarr.control.controllers.jobs.tracking import TRACKING
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
 
 Until = Callable[..., Any]
 POD = {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}

@@ -7,17 +7,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.defaults import set_defaults
-from control.api.kinds import by_message
-from control.apiserver.admission.strategy import prepare_create
-from control.controllers.jobs.failure_policy import FAILURES, backoff_left
-from control.controllers.jobs.job_plan import CONTROLLER, expires_in, finished_condition, is_managed, reconcile
-from control.controllers.jobs.tracking import INDEX, TRACKING, index_of, is_tracked
 from knarr.containers.leniencies import Leniency
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.meta_v1_pb2 import Time
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kinds import by_message
+from knarr.control.apiserver.admission.strategy import prepare_create
+from knarr.control.controllers.jobs.failure_policy import FAILURES, backoff_left
+from knarr.control.controllers.jobs.job_plan import CONTROLLER, expires_in, finished_condition, is_managed, reconcile
+from knarr.control.controllers.jobs.tracking import INDEX, TRACKING, index_of, is_tracked
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.meta_v1_pb2 import Time
 
 NOW = 1_000_000.0
 END = ("Complete", "Failed")

@@ -8,12 +8,12 @@ import pytest
 from support.controller_pods import write_status
 from support.waiting import until_async
 
-from control.api import meta
-from control.client import Client, errors
-from control.client.events import EventRecorder
-from control.controllers.controller import Controller, Environment
-from control.scheduler.scheduler import Scheduler
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.client import Client, errors
+from knarr.control.client.events import EventRecorder
+from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.scheduler.scheduler import Scheduler
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 async def test_a_malformed_object_does_not_block_other_keys() -> None:

@@ -6,9 +6,9 @@ from typing import Any, cast
 
 import pytest
 
-from control.client import Client, errors
-from control.controllers.autoscaling.metrics_client import read_values
-from control.controllers.autoscaling.replica_calculator import MetricUnavailable
+from knarr.control.client import Client, errors
+from knarr.control.controllers.autoscaling.metrics_client import read_values
+from knarr.control.controllers.autoscaling.replica_calculator import MetricUnavailable
 
 Make = Callable[..., Any]
 LENGTH = {"name": "length"}

@@ -5,11 +5,11 @@ from typing import Any
 from support.controller_pods import mark_running
 from support.waiting import until_async
 
-from control.client import Client, errors
-from control.controllers.controller import Environment
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import discovery_v1_pb2 as discovery
-from protos.k8s import networking_v1_pb2 as networking
+from knarr.control.client import Client, errors
+from knarr.control.controllers.controller import Environment
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import discovery_v1_pb2 as discovery
+from knarr.protos.k8s import networking_v1_pb2 as networking
 
 
 async def test_service_gets_endpoints_slices_and_address(

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from control.controllers.cleanup.garbage_collector import blocking, can_finalize, classify
-from control.controllers.cleanup.pod_gc import is_out_of_service, plan_garbage
-from control.controllers.network.load_balancer import plan_address
-from control.controllers.nodes.lifecycle import assess, evictions, with_taints, with_unknown
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.controllers.cleanup.garbage_collector import blocking, can_finalize, classify
+from knarr.control.controllers.cleanup.pod_gc import is_out_of_service, plan_garbage
+from knarr.control.controllers.network.load_balancer import plan_address
+from knarr.control.controllers.nodes.lifecycle import assess, evictions, with_taints, with_unknown
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NETWORK = ipaddress.ip_network("10.98.0.0/29")
 UNREACHABLE = "node.kubernetes.io/unreachable"

@@ -9,17 +9,17 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from control.api.security import jointokens
-from control.client import errors
-from control.client.events import EventRecorder
-from control.controllers.auth.bootstrap_tokens import JoinTokenController
-from control.controllers.auth.csr_cleaner import CSRCleanerController
-from control.controllers.cleanup.garbage_collector import GarbageCollector
-from control.controllers.controller import Environment
-from control.kubelet.storage.provisioner import Provisioner, volume_for
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api.security import jointokens
+from knarr.control.client import errors
+from knarr.control.client.events import EventRecorder
+from knarr.control.controllers.auth.bootstrap_tokens import JoinTokenController
+from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController
+from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
+from knarr.control.controllers.controller import Environment
+from knarr.control.kubelet.storage.provisioner import Provisioner, volume_for
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 
 async def fill_once(informer):

@@ -2,11 +2,11 @@
 
 import pytest
 
-from control.api import meta
-from control.controllers.nodes.lifecycle import assess, with_taints
-from control.scheduler.filters import taint_toleration
-from control.scheduler.taints import DISK_PRESSURE, MEMORY_PRESSURE, PID_PRESSURE
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.controllers.nodes.lifecycle import assess, with_taints
+from knarr.control.scheduler.filters import taint_toleration
+from knarr.control.scheduler.taints import DISK_PRESSURE, MEMORY_PRESSURE, PID_PRESSURE
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def node(**conditions: str) -> core.Node:

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.controllers.autoscaling.autoscaler import decide
-from control.controllers.autoscaling.behavior import History
-from control.controllers.autoscaling.replica_calculator import MetricUnavailable, Proposal, propose
-from protos.k8s.autoscaling_v1_pb2 import Scale
-from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
+from knarr.control.api import meta
+from knarr.control.controllers.autoscaling.autoscaler import decide
+from knarr.control.controllers.autoscaling.behavior import History
+from knarr.control.controllers.autoscaling.replica_calculator import MetricUnavailable, Proposal, propose
+from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
+from knarr.protos.k8s.metrics_v1beta1_pb2 import PodMetrics
 
 Make = Callable[..., Any]
 HALF_REQUESTED = {"type": "Utilization", "averageUtilization": 50}

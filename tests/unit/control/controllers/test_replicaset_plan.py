@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.controllers.workloads.expectations import TIMEOUT_S, Expectations
-from control.controllers.workloads.ownership import pod_from, slow_start_batches
-from control.controllers.workloads.replicaset_plan import DELETION_COST, deletion_rank, reconcile
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.controllers.workloads.expectations import TIMEOUT_S, Expectations
+from knarr.control.controllers.workloads.ownership import pod_from, slow_start_batches
+from knarr.control.controllers.workloads.replicaset_plan import DELETION_COST, deletion_rank, reconcile
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def names(pods: Any) -> list[str]:

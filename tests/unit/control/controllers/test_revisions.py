@@ -2,17 +2,17 @@
 
 from typing import Any
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.patching.patch import strategic
-from control.api.serialization.encode import to_json
-from control.controllers.workloads.revisions import (
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.patching.patch import strategic
+from knarr.control.api.serialization.encode import to_json
+from knarr.control.controllers.workloads.revisions import (
     build_history,
     orphans,
     revisions_to_delete,
     template_of,
 )
-from protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import apps_v1_pb2 as apps
 
 CHANGE_CAUSE = "kubernetes.io/change-cause"
 

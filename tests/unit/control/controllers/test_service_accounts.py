@@ -4,10 +4,10 @@ import asyncio
 
 from support.waiting import until_async
 
-from control.client import Client, errors
-from control.controllers.auth.service_accounts import AccountController
-from control.controllers.controller import Environment
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.client import Client, errors
+from knarr.control.controllers.auth.service_accounts import AccountController
+from knarr.control.controllers.controller import Environment
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 async def test_each_namespace_has_an_account_and_the_ca(client: Client) -> None:

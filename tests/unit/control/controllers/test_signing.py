@@ -9,11 +9,11 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from control.api.security.nodecertificates import host_name
-from control.controllers.auth.signing import NODE, SERVING, Authority, decide, denial_reason
-from ctl.local.state.pki import create_self_signed
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
+from knarr.control.api.security.nodecertificates import host_name
+from knarr.control.controllers.auth.signing import NODE, SERVING, Authority, decide, denial_reason
+from knarr.ctl.local.state.pki import create_self_signed
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 JOINING = ("system:bootstrap:abcdef", "system:bootstrappers")

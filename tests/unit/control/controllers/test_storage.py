@@ -9,20 +9,20 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from control.api import meta
-from control.api.codec import from_json
-from control.api.storage import claims
-from control.client import Client, errors
-from control.client.events import EventRecorder
-from control.controllers.controller import Environment
-from control.controllers.storage.claims import ClaimController, plan
-from control.controllers.storage.ephemeral import EphemeralVolumeController
-from control.controllers.storage.volumes import VolumeController
-from control.kubelet.storage.provisioner import Provisioner, volume_for
-from control.scheduler.scheduler import Scheduler
-from control.scheduler.storage import storage_of
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.api.storage import claims
+from knarr.control.client import Client, errors
+from knarr.control.client.events import EventRecorder
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.storage.claims import ClaimController, plan
+from knarr.control.controllers.storage.ephemeral import EphemeralVolumeController
+from knarr.control.controllers.storage.volumes import VolumeController
+from knarr.control.kubelet.storage.provisioner import Provisioner, volume_for
+from knarr.control.scheduler.scheduler import Scheduler
+from knarr.control.scheduler.storage import storage_of
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 Until = Callable[..., Any]
 MANUAL = StorageClass(provisioner=claims.NO_PROVISIONER, volumeBindingMode="WaitForFirstConsumer")

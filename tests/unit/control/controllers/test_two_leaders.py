@@ -4,12 +4,12 @@ import asyncio
 
 from support.waiting import until_async
 
-from control.client import Client, errors
-from control.controllers.controller import Environment
-from control.controllers.network.load_balancer import ServiceLBController
-from control.controllers.nodes.ipam import NodeIPAMController
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import IPAddress
+from knarr.control.client import Client, errors
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.network.load_balancer import ServiceLBController
+from knarr.control.controllers.nodes.ipam import NodeIPAMController
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.networking_v1_pb2 import IPAddress
 
 
 def load_balancer(number: int) -> core.Service:

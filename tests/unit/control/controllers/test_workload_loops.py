@@ -8,14 +8,14 @@ import pytest
 from support.controller_pods import exactly, mark_running, no_pods, pods, wait_for_events
 from support.waiting import until_async
 
-from control.api import meta
-from control.client import Client, errors
-from control.controllers.controller import Environment
-from control.controllers.workloads import expectations, pod_owner
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import autoscaling_v2_pb2 as autoscaling
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
+from knarr.control.api import meta
+from knarr.control.client import Client, errors
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.workloads import expectations, pod_owner
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
 
 
 async def test_replication_from_creation_to_cascade(client: Client, controllers: Environment, rc: Any) -> None:

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from control.api import errors, meta
-from control.api.codec import from_json
-from control.apiserver.nodes.relay import kubelet_address
-from control.client import Client
-from control.hollow.main import simulate
-from control.hollow.runtime import simulated_exit
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.coordination_v1_pb2 import Lease
+from knarr.control.api import errors, meta
+from knarr.control.api.codec import from_json
+from knarr.control.apiserver.nodes.relay import kubelet_address
+from knarr.control.client import Client
+from knarr.control.hollow.main import simulate
+from knarr.control.hollow.runtime import simulated_exit
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
 
 def pod(name: str, *command: str, cpu: str = "1", **spec: Any) -> core.Pod:

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_yaml_documents
-from control.api.defaults import set_defaults
-from control.api.kinds import by_message
-from control.insight.cluster_view import ClusterView
+from knarr.control.api.codec import from_yaml_documents
+from knarr.control.api.defaults import set_defaults
+from knarr.control.api.kinds import by_message
+from knarr.control.insight.cluster_view import ClusterView
 
 NOW_S = 1_700_000_000.0
 

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_yaml_documents
-from control.insight.changes import CHANGES_MAX, changes
+from knarr.control.api.codec import from_yaml_documents
+from knarr.control.insight.changes import CHANGES_MAX, changes
 
 POD = """
 apiVersion: v1

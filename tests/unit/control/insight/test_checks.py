@@ -11,12 +11,12 @@ import pytest
 from support.broken_manifests import ingress, manifest, service
 from support.gateway_api import tls_secret
 
-from control.api.cluster.events import LISTENING, PORT_IN_USE
-from control.insight.cluster_view import ClusterView, NodeQuery
-from control.insight.shadowing import covers
-from control.insight.why import why
-from protos.knarr import insight_pb2 as pb
-from protos.knarr.node_pb2 import InspectResponse, ProbeResponse, Socket
+from knarr.control.api.cluster.events import LISTENING, PORT_IN_USE
+from knarr.control.insight.cluster_view import ClusterView, NodeQuery
+from knarr.control.insight.shadowing import covers
+from knarr.control.insight.why import why
+from knarr.protos.knarr import insight_pb2 as pb
+from knarr.protos.knarr.node_pb2 import InspectResponse, ProbeResponse, Socket
 
 Explain = Callable[..., pb.WhyResponse]
 READY = [{"type": "Ready", "status": "True"}]

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.insight.docker import why
-from control.insight.docker_subject import Container
+from knarr.control.insight.docker import why
+from knarr.control.insight.docker_subject import Container
 
 FAILED = {"Status": "exited", "ExitCode": 1}
 

@@ -8,20 +8,20 @@ from typing import Any
 import pytest
 from support.gateway_api import Objects, backend, gateway, listener, manifest, route, tls_secret
 
-from control.api import meta
-from control.api.cluster.events import LISTEN_FAILED, LISTENING, new_event, reference_to
-from control.api.gateway import names, status
-from control.api.gateway.gateways import resolve_classes, resolve_gateways
-from control.api.gateway.routes import attach_routes
-from control.api.kinds import Kinds
-from control.api.serialization.custom_objects import content_of, set_content
-from control.insight.cluster_view import ClusterView
-from control.insight.overview import overview
-from control.insight.tree import tree
-from control.insight.why import why
-from ctl.verbs.insight.tree import render
-from protos.k8s.core_v1_pb2 import Service
-from protos.k8s.networking_v1_pb2 import IngressClass
+from knarr.control.api import meta
+from knarr.control.api.cluster.events import LISTEN_FAILED, LISTENING, new_event, reference_to
+from knarr.control.api.gateway import names, status
+from knarr.control.api.gateway.gateways import resolve_classes, resolve_gateways
+from knarr.control.api.gateway.routes import attach_routes
+from knarr.control.api.kinds import Kinds
+from knarr.control.api.serialization.custom_objects import content_of, set_content
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.overview import overview
+from knarr.control.insight.tree import tree
+from knarr.control.insight.why import why
+from knarr.ctl.verbs.insight.tree import render
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 
 NOW = 1_700_000_000
 ROUTES = names.ROUTES["HTTPRoute"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from control.insight.why import why
+from knarr.control.insight.why import why
 
 OBJECTS = """
 apiVersion: v1

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from support.broken_manifests import ingress, manifest, service
 
-from control.insight.cluster_view import ClusterView
-from control.insight.overview import overview
-from control.insight.progress import WAITING
-from control.insight.why import why
-from protos.knarr import insight_pb2 as pb
-from protos.knarr.node_pb2 import ProbeResponse, Socket
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.overview import overview
+from knarr.control.insight.progress import WAITING
+from knarr.control.insight.why import why
+from knarr.protos.knarr import insight_pb2 as pb
+from knarr.protos.knarr.node_pb2 import ProbeResponse, Socket
 
 NOW = "2023-11-14T22:13:20Z"
 LABELS = {"app": "web"}

@@ -1,8 +1,8 @@
 """A timeline of API writes and kubelet calls, and its export to OpenTelemetry."""
 
-from control.insight.otlp import request_of
-from control.insight.timeline import timeline
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.otlp import request_of
+from knarr.control.insight.timeline import timeline
+from knarr.protos.knarr import insight_pb2 as pb
 
 POD = pb.ObjectRef(kind="Pod", name="web-1")
 WRITES = [

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from control.insight.cluster_view import ClusterView
-from control.insight.tree import tree
-from protos.knarr import insight_pb2 as pb
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.tree import tree
+from knarr.protos.knarr import insight_pb2 as pb
 
 MANIFESTS = """
 apiVersion: apps/v1

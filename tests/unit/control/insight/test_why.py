@@ -5,14 +5,14 @@ from typing import Any
 
 import pytest
 
-from control.insight import scheduling
-from control.insight.cluster_view import ABSENT, ClusterView, NodeQuery
-from control.insight.overview import overview
-from control.insight.why import why
-from control.scheduler.filters import FILTERS
-from control.scheduler.scores import SCORES
-from protos.knarr import insight_pb2 as pb
-from protos.knarr.node_pb2 import Caller, Socket
+from knarr.control.insight import scheduling
+from knarr.control.insight.cluster_view import ABSENT, ClusterView, NodeQuery
+from knarr.control.insight.overview import overview
+from knarr.control.insight.why import why
+from knarr.control.scheduler.filters import FILTERS
+from knarr.control.scheduler.scores import SCORES
+from knarr.protos.knarr import insight_pb2 as pb
+from knarr.protos.knarr.node_pb2 import Caller, Socket
 
 MakeView = Callable[..., ClusterView]
 

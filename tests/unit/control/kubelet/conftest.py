@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.kubelet.decisions.plan import spec_hash
-from control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.control.kubelet.decisions.plan import spec_hash
+from knarr.control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NOW = 1_000_000.0
 

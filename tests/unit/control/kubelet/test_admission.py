@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.decisions.admission import check_supported, rejection
-from control.kubelet.decisions.plan import Eviction, View
-from control.kubelet.decisions.podstatus import pod_status
+from knarr.control.kubelet.decisions.admission import check_supported, rejection
+from knarr.control.kubelet.decisions.plan import Eviction, View
+from knarr.control.kubelet.decisions.podstatus import pod_status
 
 ALLOCATABLE = {"cpu": "2", "memory": "1Gi", "pods": "3"}
 

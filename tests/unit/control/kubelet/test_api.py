@@ -10,24 +10,24 @@ import aiohttp
 import grpc
 import pytest
 
-from control.api.cluster.nodes import runs_knarr_kubelet
-from control.apiserver.kubelets import log_query, stats_of
-from control.client import Client
-from control.kubelet.api import logfiles, metrics, summary
-from control.kubelet.api.access import Access, caller_of, subresources
-from control.kubelet.api.server import http_server, log_request
-from control.kubelet.api.stats import Sample
-from control.kubelet.api.targets import _leftover_log
-from control.kubelet.api.volumestats import VolumeStats
-from control.kubelet.storage.mounts import mount_tmpfs, unmount
+from knarr.control.api.cluster.nodes import runs_knarr_kubelet
+from knarr.control.apiserver.kubelets import log_query, stats_of
+from knarr.control.client import Client
+from knarr.control.kubelet.api import logfiles, metrics, summary
+from knarr.control.kubelet.api.access import Access, caller_of, subresources
+from knarr.control.kubelet.api.server import http_server, log_request
+from knarr.control.kubelet.api.stats import Sample
+from knarr.control.kubelet.api.targets import _leftover_log
+from knarr.control.kubelet.api.volumestats import VolumeStats
+from knarr.control.kubelet.storage.mounts import mount_tmpfs, unmount
 from knarr.linux import procfs
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import rbac_v1_pb2 as rbac
+from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
+from knarr.protos.knarr import stream_pb2 as stream
 from knarr.rpc.serving import running, shared_server
 from knarr.rpc.tls import TLS
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import rbac_v1_pb2 as rbac
-from protos.k8s.authentication_v1_pb2 import TokenRequest
-from protos.knarr import stream_pb2 as stream
 
 
 @pytest.mark.parametrize(

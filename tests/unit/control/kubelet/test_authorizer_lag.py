@@ -2,8 +2,8 @@
 
 import pytest
 
-from control.client import errors
-from control.kubelet import authorizer_lag
+from knarr.control.client import errors
+from knarr.control.kubelet import authorizer_lag
 
 LAG = "secrets \"tls\" is forbidden: no relationship found between node 'a' and this object"
 

@@ -11,12 +11,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from support.waiting import until_async
 
-from control.api.security import nodecertificates
-from control.client import Client, errors
-from control.controllers.auth.certificates import CertificateController
-from control.controllers.controller import Environment
-from control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.security import nodecertificates
+from knarr.control.client import Client, errors
+from knarr.control.controllers.auth.certificates import CertificateController
+from knarr.control.controllers.controller import Environment
+from knarr.control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from support.gateway_api import certificate
 
-from control.kubelet.api import connectivity
-from protos.knarr.node_pb2 import ProbeRequest, ProbeResponse
+from knarr.control.kubelet.api import connectivity
+from knarr.protos.knarr.node_pb2 import ProbeRequest, ProbeResponse
 
 NOT_FOUND = b"HTTP/1.1 404 Not Found\r\n\r\n"
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.kubelet.decisions import qos
-from control.kubelet.decisions.cri_config import (
+from knarr.control.api.codec import from_json
+from knarr.control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions.cri_config import (
     DNS,
     Inputs,
     Node,
@@ -19,11 +19,11 @@ from control.kubelet.decisions.cri_config import (
     sandbox_config,
     subpath_of,
 )
-from control.kubelet.decisions.env import ConfigError, Sources, environment, expand
-from control.kubelet.decisions.state import container_of
-from control.kubelet.main import own_cgroup
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.env import ConfigError, Sources, environment, expand
+from knarr.control.kubelet.decisions.state import container_of
+from knarr.control.kubelet.main import own_cgroup
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 NODE = Node("n1", "192.0.2.1", "/logs", memory_bytes=8 << 30)
 

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.devices.device_plugins import available, registration_error
-from control.kubelet.devices.dra import cdi_ids
-from protos.deviceplugin.deviceplugin_pb2 import RegisterRequest
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.devices.device_plugins import available, registration_error
+from knarr.control.kubelet.devices.dra import cdi_ids
+from knarr.protos.deviceplugin.deviceplugin_pb2 import RegisterRequest
+from knarr.protos.k8s import core_v1_pb2 as core
 
 CLAIMS = {
     "gpus": {

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.decisions.env import ConfigError, Sources, environment
-from control.kubelet.decisions.envfile import lookup
-from control.kubelet.storage.envfiles import BYTES_MAX, read_env_files
+from knarr.control.kubelet.decisions.env import ConfigError, Sources, environment
+from knarr.control.kubelet.decisions.envfile import lookup
+from knarr.control.kubelet.storage.envfiles import BYTES_MAX, read_env_files
 
 
 @pytest.mark.parametrize(

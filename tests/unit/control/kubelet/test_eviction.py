@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import Any
 
-from control.api import meta
-from control.kubelet.decisions.actions import RemoveContainer, RemoveSandbox, StopContainer, StopSandbox
-from control.kubelet.decisions.plan import Eviction, View, plan_pod
-from control.kubelet.decisions.podstatus import pod_status
+from knarr.control.api import meta
+from knarr.control.kubelet.decisions.actions import RemoveContainer, RemoveSandbox, StopContainer, StopSandbox
+from knarr.control.kubelet.decisions.plan import Eviction, View, plan_pod
+from knarr.control.kubelet.decisions.podstatus import pod_status
 
 Make = Callable[..., Any]
 EVICTING = View(eviction=Eviction("too little memory", 3, is_disruption=True))

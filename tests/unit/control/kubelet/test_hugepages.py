@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.validation import validate
-from control.kubelet.decisions import hugepages
-from control.kubelet.node.machine import Machine
-from control.kubelet.node.nodestatus import Identity, RuntimeHealth, node_status
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.control.api.validation import validate
+from knarr.control.kubelet.decisions import hugepages
+from knarr.control.kubelet.node.machine import Machine
+from knarr.control.kubelet.node.nodestatus import Identity, RuntimeHealth, node_status
+from knarr.protos.k8s import core_v1_pb2 as core
 
 MACHINE = Machine(2, 8 << 30, 100 << 30, "host", "mid", "bid", "6.18", "Debian", "amd64")
 

@@ -5,10 +5,10 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from control.kubelet.cri.images import Backoffs, ImagePullError, Images
-from control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.cri.images import Backoffs, ImagePullError, Images
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 class Node:

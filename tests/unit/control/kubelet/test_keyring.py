@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from control.kubelet.cri.keyring import credentials
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.cri.keyring import credentials
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def users(image: str, *servers: str) -> list[str]:

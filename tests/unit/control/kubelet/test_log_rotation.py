@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.config.settings import LogPolicy
-from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.logs.paths import link_log, link_name, remove_log, remove_logs
-from control.kubelet.logs.reader import Query, read_log
-from control.kubelet.logs.rotator import Rotator, RunningLog, compress
 from knarr.containers.crilog import stamp_ns
+from knarr.control.kubelet.config.settings import LogPolicy
+from knarr.control.kubelet.cri.runtime import RuntimeCallError
+from knarr.control.kubelet.logs.paths import link_log, link_name, remove_log, remove_logs
+from knarr.control.kubelet.logs.reader import Query, read_log
+from knarr.control.kubelet.logs.rotator import Rotator, RunningLog, compress
 
 
 def lines(first: int, last: int) -> bytes:

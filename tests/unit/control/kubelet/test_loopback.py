@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from control.kubelet.probing.hooks import run_hook
-from control.kubelet.probing.http import Http
-from cri_runtime.linux.namespace import loopback_up
+from knarr.control.kubelet.probing.hooks import run_hook
+from knarr.control.kubelet.probing.http import Http
+from knarr.cri_runtime.linux.namespace import loopback_up
 from knarr.linux import netns
-from protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import core_v1_pb2 as core
 
 pytestmark = pytest.mark.root
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from control.kubelet.main import add_arguments, prepare, read_dns
+from knarr.control.kubelet.main import add_arguments, prepare, read_dns
 from knarr.linux import resolver
 
 

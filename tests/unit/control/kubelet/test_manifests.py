@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from control.api.pods.staticpods import MIRROR, is_mirror, is_static
-from control.api.serialization.decode import DecodeError
-from control.kubelet.decisions.eviction.ranking import is_critical
-from control.kubelet.manifests import BadManifest, manifests, static_pod
-from control.kubelet.staticpods import mirror_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.pods.staticpods import MIRROR, is_mirror, is_static
+from knarr.control.api.serialization.decode import DecodeError
+from knarr.control.kubelet.decisions.eviction.ranking import is_critical
+from knarr.control.kubelet.manifests import BadManifest, manifests, static_pod
+from knarr.control.kubelet.staticpods import mirror_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 POD = """
 apiVersion: v1

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.storage import nfs
-from control.kubelet.storage.volumes import Volumes
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.storage import nfs
+from knarr.control.kubelet.storage.volumes import Volumes
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def test_a_persistent_volume_supplies_its_mount_options(pod: Any) -> None:

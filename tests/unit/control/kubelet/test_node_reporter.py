@@ -6,14 +6,14 @@ from typing import Any
 import grpc
 import pytest
 
-from control.api import errors, meta
-from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.node.machine import read_machine
-from control.kubelet.node.nodestatus import RUNTIME_GRACE_S, Identity, NodeReporter
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.coordination_v1_pb2 import Lease
-from protos.knarr.cluster_pb2 import VersionResponse
+from knarr.control.api import errors, meta
+from knarr.control.kubelet.cri.runtime import RuntimeCallError
+from knarr.control.kubelet.node.machine import read_machine
+from knarr.control.kubelet.node.nodestatus import RUNTIME_GRACE_S, Identity, NodeReporter
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.coordination_v1_pb2 import Lease
+from knarr.protos.knarr.cluster_pb2 import VersionResponse
 
 
 class FakeRuntime:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.kubelet.decisions.actions import (
+from knarr.control.kubelet.decisions.actions import (
     FinishPod,
     PullImage,
     RemoveContainer,
@@ -12,7 +12,7 @@ from control.kubelet.decisions.actions import (
     StopContainer,
     StopSandbox,
 )
-from control.kubelet.decisions.plan import Failure, Plan, ProbeState, View, plan_pod
+from knarr.control.kubelet.decisions.plan import Failure, Plan, ProbeState, View, plan_pod
 
 EMPTY_VIEW = View()
 

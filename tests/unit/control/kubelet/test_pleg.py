@@ -2,9 +2,9 @@
 
 import asyncio
 
-from control.kubelet.cri.pleg import Listener
-from control.kubelet.decisions.state import POD_UID
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.cri.pleg import Listener
+from knarr.control.kubelet.decisions.state import POD_UID
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 class Runtime:

@@ -3,16 +3,16 @@
 from dataclasses import replace
 from typing import Any
 
-from control.api import meta
-from control.kubelet.decisions import qos
-from control.kubelet.decisions.actions import ResizeContainer, ResizePod, StopContainer
-from control.kubelet.decisions.admission import rejection
-from control.kubelet.decisions.env import resource_value
-from control.kubelet.decisions.plan import View, plan_pod
-from control.kubelet.decisions.podstatus import pod_status
-from control.kubelet.decisions.resize import PendingResize, requests_more, with_actual_pod_resources
-from control.kubelet.decisions.state import Limits
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions.actions import ResizeContainer, ResizePod, StopContainer
+from knarr.control.kubelet.decisions.admission import rejection
+from knarr.control.kubelet.decisions.env import resource_value
+from knarr.control.kubelet.decisions.plan import View, plan_pod
+from knarr.control.kubelet.decisions.podstatus import pod_status
+from knarr.control.kubelet.decisions.resize import PendingResize, requests_more, with_actual_pod_resources
+from knarr.control.kubelet.decisions.state import Limits
+from knarr.protos.k8s import core_v1_pb2 as core
 
 SHARED = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"cpu": "1", "memory": "2Gi"}}
 GI = 1 << 30

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.cri.podnetwork import PodNetwork, configuration
-from control.kubelet.cri.runtime import Runtime
-from control.kubelet.decisions.state import OWNER, POD_UID
 from knarr.containers.containerd import NETWORK
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.cri.podnetwork import PodNetwork, configuration
+from knarr.control.kubelet.cri.runtime import Runtime
+from knarr.control.kubelet.decisions.state import OWNER, POD_UID
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 class Containerd:

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.decisions.plan import Failure, ProbeState, View
-from control.kubelet.decisions.podstatus import pod_status
-from control.kubelet.decisions.state import User
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.plan import Failure, ProbeState, View
+from knarr.control.kubelet.decisions.podstatus import pod_status
+from knarr.control.kubelet.decisions.state import User
+from knarr.protos.k8s import core_v1_pb2 as core
 
 EMPTY_VIEW = View()
 

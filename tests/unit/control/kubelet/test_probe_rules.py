@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.decisions.cri_config import subpath_of
-from control.kubelet.decisions.env import ConfigError, expand, probe_command
-from control.kubelet.probing.probes import Prober, http_headers
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.cri_config import subpath_of
+from knarr.control.kubelet.decisions.env import ConfigError, expand, probe_command
+from knarr.control.kubelet.probing.probes import Prober, http_headers
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 @pytest.mark.parametrize(

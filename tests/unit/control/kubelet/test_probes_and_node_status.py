@@ -11,20 +11,26 @@ from aiohttp import web as http
 from support.reservations import free_port
 from support.waiting import until_async
 
-from control.api.codec import from_json
-from control.client.events import MESSAGE_MAX
-from control.kubelet.api.stats import Sample, rate_nano_cores
-from control.kubelet.cri.images import credentials, pull_policy
-from control.kubelet.node.machine import Machine
-from control.kubelet.node.nodestatus import Identity, RuntimeHealth, equal_ignoring_heartbeat, health_of, node_status
-from control.kubelet.probing.hooks import HookFailed, run_hook
-from control.kubelet.probing.http import Http
-from control.kubelet.probing.probes import Prober, Streak, _grpc_health, port_number
-from control.relay import exit_of
+from knarr.control.api.codec import from_json
+from knarr.control.client.events import MESSAGE_MAX
+from knarr.control.kubelet.api.stats import Sample, rate_nano_cores
+from knarr.control.kubelet.cri.images import credentials, pull_policy
+from knarr.control.kubelet.node.machine import Machine
+from knarr.control.kubelet.node.nodestatus import (
+    Identity,
+    RuntimeHealth,
+    equal_ignoring_heartbeat,
+    health_of,
+    node_status,
+)
+from knarr.control.kubelet.probing.hooks import HookFailed, run_hook
+from knarr.control.kubelet.probing.http import Http
+from knarr.control.kubelet.probing.probes import Prober, Streak, _grpc_health, port_number
+from knarr.control.relay import exit_of
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.rpc.serving import new_server
 from knarr.rpc.serving import running as serving
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
 
 MACHINE = Machine(2, 8 << 30, 100 << 30, "host", "mid", "bid", "6.18", "Debian", "amd64")
 

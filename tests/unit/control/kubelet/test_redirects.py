@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from control.kubelet.probing.http import Http
-from control.kubelet.probing.probes import Prober
+from knarr.control.kubelet.probing.http import Http
+from knarr.control.kubelet.probing.probes import Prober
 
 
 @pytest.fixture

@@ -5,18 +5,18 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.kubelet.decisions import qos
-from control.kubelet.decisions.actions import ResizeContainer, StartContainer, StopContainer
-from control.kubelet.decisions.admission import resize_refusal
-from control.kubelet.decisions.plan import View, plan_pod
-from control.kubelet.decisions.podstatus import pod_status
-from control.kubelet.decisions.resize import requests_more, with_actual_resources
-from control.kubelet.decisions.state import Limits
-from control.kubelet.execute import Executor
-from control.kubelet.shared_state import PodState
-from protos.cri import runtime_pb2 as cri
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions.actions import ResizeContainer, StartContainer, StopContainer
+from knarr.control.kubelet.decisions.admission import resize_refusal
+from knarr.control.kubelet.decisions.plan import View, plan_pod
+from knarr.control.kubelet.decisions.podstatus import pod_status
+from knarr.control.kubelet.decisions.resize import requests_more, with_actual_resources
+from knarr.control.kubelet.decisions.state import Limits
+from knarr.control.kubelet.execute import Executor
+from knarr.control.kubelet.shared_state import PodState
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def sized(cpu: str, memory: str, **more: Any) -> dict[str, Any]:

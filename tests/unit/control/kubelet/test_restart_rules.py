@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.api.kinds import by_name
-from control.api.pods.annotations import KEEP_COMPLETED
-from control.api.validation import validate_part
-from control.kubelet.decisions.actions import StartContainer, StopContainer, StopSandbox
-from control.kubelet.decisions.plan import Plan, View, plan_pod
-from control.kubelet.decisions.podstatus import pod_status
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api import meta
+from knarr.control.api.kinds import by_name
+from knarr.control.api.pods.annotations import KEEP_COMPLETED
+from knarr.control.api.validation import validate_part
+from knarr.control.kubelet.decisions.actions import StartContainer, StopContainer, StopSandbox
+from knarr.control.kubelet.decisions.plan import Plan, View, plan_pod
+from knarr.control.kubelet.decisions.podstatus import pod_status
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def spec(name: str, policy: str, *rules: tuple[str, str, int]) -> dict[str, Any]:

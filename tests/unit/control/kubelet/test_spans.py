@@ -2,8 +2,8 @@
 
 import pytest
 
-from control.kubelet.cri.spans import CALLS_MAX, Spans, pod_uid
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.cri.spans import CALLS_MAX, Spans, pod_uid
+from knarr.protos.cri import runtime_pb2 as cri
 
 UID = "feea23af-dfd2-4f92-be2c-29e10d17692d"
 

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.api.pods.staticpods import MIRROR
-from control.client import Client, errors
-from control.kubelet.staticpods import Mirror
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.pods.staticpods import MIRROR
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.staticpods import Mirror
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 class RacingClient:

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.storage.subpaths import bind_subpath, release_subpaths
 
 pytestmark = pytest.mark.root
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from support.waiting import run_ready_tasks
 
-from control.kubelet.decisions.plan import Eviction, View, plan_pod
-from control.kubelet.execute import Executor
-from control.kubelet.shared_state import PodState
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.decisions.plan import Eviction, View, plan_pod
+from knarr.control.kubelet.execute import Executor
+from knarr.control.kubelet.shared_state import PodState
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 def sidecar(name: str) -> dict[str, Any]:

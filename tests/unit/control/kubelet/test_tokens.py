@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from control.api import meta
-from control.client import errors
-from control.kubelet.decisions.env import ConfigError, Sources
-from control.kubelet.storage.csi.mounter import tokens_of
-from control.kubelet.storage.volumes import Volumes
-from control.kubelet.tokens import Tokens
-from protos.k8s.authentication_v1_pb2 import TokenRequest
-from protos.k8s.storage_v1_pb2 import CSIDriver
+from knarr.control.api import meta
+from knarr.control.client import errors
+from knarr.control.kubelet.decisions.env import ConfigError, Sources
+from knarr.control.kubelet.storage.csi.mounter import tokens_of
+from knarr.control.kubelet.storage.volumes import Volumes
+from knarr.control.kubelet.tokens import Tokens
+from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
 
 class Api:

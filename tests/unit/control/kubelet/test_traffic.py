@@ -8,9 +8,9 @@ from typing import Any
 import grpc
 import pytest
 
-from control.kubelet.api.rpc import NodeService
-from control.kubelet.api.traffic import sockets
-from protos.knarr import node_pb2, node_pb2_grpc, stream_pb2
+from knarr.control.kubelet.api.rpc import NodeService
+from knarr.control.kubelet.api.traffic import sockets
+from knarr.protos.knarr import node_pb2, node_pb2_grpc, stream_pb2
 
 
 def test_sockets_that_listen_are_found_and_connections_are_not() -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from control.kubelet.userns import RANGE_STARTS, RECORD, allocate, free_range, namespace_of
+from knarr.control.kubelet.userns import RANGE_STARTS, RECORD, allocate, free_range, namespace_of
 
 
 def test_the_last_free_range_is_found_from_any_start() -> None:

@@ -12,14 +12,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.kubelet.cri import cgroups
-from control.kubelet.decisions.cri_config import Inputs, _mounts
-from control.kubelet.decisions.env import ConfigError, Sources
-from control.kubelet.logs.reader import Query, last_output, read_log
-from control.kubelet.storage.csi.mounter import Mounter
-from control.kubelet.storage.csi.ownership import applies_fs_group
-from control.kubelet.storage.csi.requests import VolumeSpec
-from control.kubelet.storage.volumes import (
+from knarr.containers.crilog import Formatter, parse, stamp_ns, tail_offset
+from knarr.control.kubelet.cri import cgroups
+from knarr.control.kubelet.decisions.cri_config import Inputs, _mounts
+from knarr.control.kubelet.decisions.env import ConfigError, Sources
+from knarr.control.kubelet.logs.reader import Query, last_output, read_log
+from knarr.control.kubelet.storage.csi.mounter import Mounter
+from knarr.control.kubelet.storage.csi.ownership import applies_fs_group
+from knarr.control.kubelet.storage.csi.requests import VolumeSpec
+from knarr.control.kubelet.storage.volumes import (
     File,
     Volumes,
     files_of,
@@ -28,9 +29,8 @@ from control.kubelet.storage.volumes import (
     refuse_block_volumes,
     write_files,
 )
-from knarr.containers.crilog import Formatter, parse, stamp_ns, tail_offset
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.storage_v1_pb2 import CSIDriver
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
 
 def test_a_volume_is_updated_atomically_and_stale_files_are_removed(tmp_path: Path) -> None:

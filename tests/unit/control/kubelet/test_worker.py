@@ -6,13 +6,13 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock
 
-from control.kubelet.config.settings import ContainerGCPolicy
-from control.kubelet.decisions.actions import RemoveContainer, StartContainer
-from control.kubelet.decisions.cri_config import Node
-from control.kubelet.execute import Executor
-from control.kubelet.shared_state import PodState
-from control.kubelet.storage.volumes import Volumes
-from control.kubelet.worker import PodWorker
+from knarr.control.kubelet.config.settings import ContainerGCPolicy
+from knarr.control.kubelet.decisions.actions import RemoveContainer, StartContainer
+from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.control.kubelet.execute import Executor
+from knarr.control.kubelet.shared_state import PodState
+from knarr.control.kubelet.storage.volumes import Volumes
+from knarr.control.kubelet.worker import PodWorker
 
 
 def test_the_pod_directory_is_removed_last_so_that_a_restarted_kubelet_can_resume_cleanup(tmp_path: Path) -> None:

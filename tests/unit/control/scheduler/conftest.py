@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.scheduler.cache import Cache, record_of
-from control.scheduler.decision import Decision, decide
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.control.scheduler.cache import Cache, record_of
+from knarr.control.scheduler.decision import Decision, decide
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api.pods.resources import pod_requests
-from control.scheduler.cache import Cache, PodRecord
+from knarr.control.api.pods.resources import pod_requests
+from knarr.control.scheduler.cache import Cache, PodRecord
 
 
 def test_no_nodes(pod: Any, place: Any) -> None:
@@ -122,7 +122,7 @@ STEPS = st.lists(st.tuples(st.integers(0, 5), st.sampled_from(["n1", "n2", ""]),
 def test_node_sums_equal_the_sums_over_its_pods(steps: list[tuple[int, str, int]]) -> None:
     """The cache's invariant under any sequence of assuming, moving and removing."""
     cache, records = Cache(), {}
-    from protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s import core_v1_pb2 as core
 
     for name in ("n1", "n2"):
         cache.set_node(core.Node(metadata={"name": name}))

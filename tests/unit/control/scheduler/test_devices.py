@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.formats import semver
-from control.scheduler.devices.allocation import CannotAllocate, allocate
-from control.scheduler.devices.claims import PodClaims
-from control.scheduler.devices.inventory import inventory_of
-from control.scheduler.devices.selection import SelectorFailed
-from protos.k8s import resource_v1_pb2 as resource
+from knarr.control.api.codec import from_json
+from knarr.control.api.formats import semver
+from knarr.control.scheduler.devices.allocation import CannotAllocate, allocate
+from knarr.control.scheduler.devices.claims import PodClaims
+from knarr.control.scheduler.devices.inventory import inventory_of
+from knarr.control.scheduler.devices.selection import SelectorFailed
+from knarr.protos.k8s import resource_v1_pb2 as resource
 
 GPU = "gpu.test"
 GROUP = {"apiVersion": "resource.k8s.io/v1"}

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from control.scheduler.cache import Cache, record_of
-from control.scheduler.decision import decide
-from control.scheduler.preemption import plan_preemption
-from control.scheduler.storage import Storage
+from knarr.control.scheduler.cache import Cache, record_of
+from knarr.control.scheduler.decision import decide
+from knarr.control.scheduler.preemption import plan_preemption
+from knarr.control.scheduler.storage import Storage
 
 VOLUMES = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
 

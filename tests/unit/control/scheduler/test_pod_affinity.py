@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.scheduler.cache import Cache
-from control.scheduler.decision import inter_pod_constraints
-from control.scheduler.pod_affinity import NO_NEIGHBORS, Host, Neighbors, Placed, depends_on_others, neighbors_of
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.codec import from_json
+from knarr.control.scheduler.cache import Cache
+from knarr.control.scheduler.decision import inter_pod_constraints
+from knarr.control.scheduler.pod_affinity import NO_NEIGHBORS, Host, Neighbors, Placed, depends_on_others, neighbors_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
 NODES = [{HOST: "a1", ZONE: "a"}, {HOST: "a2", ZONE: "a"}, {HOST: "b1", ZONE: "b"}]

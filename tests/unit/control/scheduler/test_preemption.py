@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 
-from control.scheduler.cache import Cache, NodeInfo, record_of
-from control.scheduler.decision import decide
-from control.scheduler.preemption import Plan, plan_preemption
-from control.scheduler.preemptor import Preemptor
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.policy_v1_pb2 import PodDisruptionBudget, PodDisruptionBudgetStatus
+from knarr.control.scheduler.cache import Cache, NodeInfo, record_of
+from knarr.control.scheduler.decision import decide
+from knarr.control.scheduler.preemption import Plan, plan_preemption
+from knarr.control.scheduler.preemptor import Preemptor
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget, PodDisruptionBudgetStatus
 
 
 def infos(nodes: list[core.Node], *pods: core.Pod) -> list[NodeInfo]:

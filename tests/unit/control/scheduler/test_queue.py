@@ -1,6 +1,6 @@
 """The order of the scheduler's queue, and its backoff."""
 
-from control.scheduler.queue import RETRY_AFTER_S, Queue
+from knarr.control.scheduler.queue import RETRY_AFTER_S, Queue
 
 
 def keys(queue: Queue, now: float) -> list[str]:

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.execute import Builder, BuildRequest
-from cri_runtime.images.errors import NotInRegistry
-from cri_runtime.images.layers.tree import Stack, Tree
-from cri_runtime.images.oci.manifest import Platform
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.build.execute import Builder, BuildRequest
+from knarr.cri_runtime.images.errors import NotInRegistry
+from knarr.cri_runtime.images.layers.tree import Stack, Tree
+from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 Build = Callable[..., Awaitable["Result"]]
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.attributes import TABLE, Attributes, CopyFlags, EntryRole, Existing, attributes
-from cri_runtime.build.execute import Builder, BuildRequest
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.build.attributes import TABLE, Attributes, CopyFlags, EntryRole, Existing, attributes
+from knarr.cri_runtime.build.execute import Builder, BuildRequest
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 SOURCE, ARCHIVE, EXISTING, EPOCH = 1_000_000_000, 1_200_000_000, 900_000_000, 1_100_000_000
 NOW = -1

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
-from cri_runtime.build.mounts import MountSource
+from knarr.cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
+from knarr.cri_runtime.build.mounts import MountSource
 
 pytestmark = pytest.mark.root
 

@@ -13,15 +13,15 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build import execute
-from cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
-from cri_runtime.build.execute import Builder, BuildRequest, login_for
-from cri_runtime.build.runner import RunResult
-from cri_runtime.images.client.hosts import Auth
-from cri_runtime.images.errors import InvalidReference, UnsafeLayer
-from cri_runtime.images.oci.manifest import Index, Manifest, Platform, parse_config, parse_document
-from cri_runtime.images.oci.reference import normalize
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.build import execute
+from knarr.cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
+from knarr.cri_runtime.build.execute import Builder, BuildRequest, login_for
+from knarr.cri_runtime.build.runner import RunResult
+from knarr.cri_runtime.images.client.hosts import Auth
+from knarr.cri_runtime.images.errors import InvalidReference, UnsafeLayer
+from knarr.cri_runtime.images.oci.manifest import Index, Manifest, Platform, parse_config, parse_document
+from knarr.cri_runtime.images.oci.reference import normalize
+from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.linux.trees import remove_tree
 
 pytestmark = pytest.mark.root

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.build import cache
-from cri_runtime.build.cache import CacheMounts
-from cri_runtime.build.fingerprint import fingerprint_of
-from cri_runtime.build.mounts import RunMount
-from cri_runtime.images.layers.tree import Stack, Tree
+from knarr.cri_runtime.build import cache
+from knarr.cri_runtime.build.cache import CacheMounts
+from knarr.cri_runtime.build.fingerprint import fingerprint_of
+from knarr.cri_runtime.build.mounts import RunMount
+from knarr.cri_runtime.images.layers.tree import Stack, Tree
 from knarr.linux.trees import remove_tree
 
 pytestmark = pytest.mark.root

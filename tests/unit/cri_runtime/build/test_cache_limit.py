@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.cache_limit import ENTRIES_MAX, Entry, select_evictions
-from cri_runtime.build.execute import Builder
-from cri_runtime.build.mounts import RunMount
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.build.cache_limit import ENTRIES_MAX, Entry, select_evictions
+from knarr.cri_runtime.build.execute import Builder
+from knarr.cri_runtime.build.mounts import RunMount
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 DOCKERFILE = "FROM scratch\nCOPY data /"
 SIZE = 100_000

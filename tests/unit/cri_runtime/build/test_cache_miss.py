@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.cache_miss import explain_miss
+from knarr.cri_runtime.build.cache_miss import explain_miss
 
 
 @pytest.mark.parametrize(

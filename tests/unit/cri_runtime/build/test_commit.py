@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.commit import apply_changes
-from cri_runtime.images.errors import ImageInputError
-from cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.build.commit import apply_changes
+from knarr.cri_runtime.images.errors import ImageInputError
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
 
 BASE = ImageConfig(env=("A=1", "B=1"), labels={"k": "v"}, cmd=("sh",))
 

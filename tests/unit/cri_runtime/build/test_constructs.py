@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.instructions import From, read
-from cri_runtime.build.parser import parse
-from cri_runtime.build.plan import plan_build
-from cri_runtime.build.state import Action, CopyFiles, RunCommand, StageState, apply, begin
-from cri_runtime.images.oci.manifest import ImageConfig, Platform
+from knarr.cri_runtime.build.instructions import From, read
+from knarr.cri_runtime.build.parser import parse
+from knarr.cri_runtime.build.plan import plan_build
+from knarr.cri_runtime.build.state import Action, CopyFiles, RunCommand, StageState, apply, begin
+from knarr.cri_runtime.images.oci.manifest import ImageConfig, Platform
 
 BASE = ImageConfig(env=("PATH=/usr/bin", "HOME=/root"), cmd=("sh",), architecture="amd64")
 

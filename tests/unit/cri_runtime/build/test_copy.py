@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.build.attributes import CopyFlags
-from cri_runtime.build.copy import Source, plan_copy
-from cri_runtime.build.errors import StepFailed
-from cri_runtime.build.fingerprint import fingerprint
-from cri_runtime.build.items import Items
-from cri_runtime.build.state import CopyFiles
-from cri_runtime.images.layers.tree import Stack, Tree
+from knarr.cri_runtime.build.attributes import CopyFlags
+from knarr.cri_runtime.build.copy import Source, plan_copy
+from knarr.cri_runtime.build.errors import StepFailed
+from knarr.cri_runtime.build.fingerprint import fingerprint
+from knarr.cri_runtime.build.items import Items
+from knarr.cri_runtime.build.state import CopyFiles
+from knarr.cri_runtime.images.layers.tree import Stack, Tree
 
 
 def action(*sources: str, target: str = "/app/", **more: object) -> CopyFiles:

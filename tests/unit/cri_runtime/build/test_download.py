@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.build.errors import StepFailed
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.build.errors import StepFailed
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.oci.digest import Digest
 
 
 class Site:

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.build.expansion import WordError, expand, expand_only, split_words
-from cri_runtime.build.matching import is_excluded
+from knarr.cri_runtime.build.expansion import WordError, expand, expand_only, split_words
+from knarr.cri_runtime.build.matching import is_excluded
 
 VARS = {"foo": "bar", "empty": "", "path": "/a/b/c.tar.gz", "s": "foofoo"}
 

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from support.reservations import free_port
 
-from cri_runtime.build.context import remote
-from cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
-from cri_runtime.build.git import Repository, parse_repository
+from knarr.cri_runtime.build.context import remote
+from knarr.cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
+from knarr.cri_runtime.build.git import Repository, parse_repository
 
 COMMIT_TIME_S = 1_000_000_000
 

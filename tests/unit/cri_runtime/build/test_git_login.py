@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.git import clone, parse_repository
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.git import clone, parse_repository
 
 PASSWORD = "hunter2"
 LOGIN = "Basic " + base64.b64encode(f"me:{PASSWORD}".encode()).decode()

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.build.context.ignore import Ignore, IgnoreError
+from knarr.cri_runtime.build.context.ignore import Ignore, IgnoreError
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_a_pruned_directory_has_nothing_to_send(rules: list[tuple[str, list[str]
 
 
 def test_packing_a_context_is_reproducible(tmp_path: Path) -> None:
-    from cri_runtime.build.context.packing import tar_directory
+    from knarr.cri_runtime.build.context.packing import tar_directory
 
     (tmp_path / "d").mkdir()
     (tmp_path / "d/f").write_text("x" * 1000)

@@ -2,12 +2,12 @@
 
 import pytest
 
-from cri_runtime.build.errors import DockerfileError
-from cri_runtime.build.instructions import Run, read
-from cri_runtime.build.mounts import RunMount, parse_mount, parse_mounts
-from cri_runtime.build.parser import parse
-from cri_runtime.build.state import RunCommand, StageState, apply, begin
-from cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.cri_runtime.build.instructions import Run, read
+from knarr.cri_runtime.build.mounts import RunMount, parse_mount, parse_mounts
+from knarr.cri_runtime.build.parser import parse
+from knarr.cri_runtime.build.state import RunCommand, StageState, apply, begin
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.errors import StepFailed
-from cri_runtime.build.runner import Output, RunResult
-from cri_runtime.build.state import RunCommand
+from knarr.cri_runtime.build.errors import StepFailed
+from knarr.cri_runtime.build.runner import Output, RunResult
+from knarr.cri_runtime.build.state import RunCommand
 
 
 class BarrierRunner:

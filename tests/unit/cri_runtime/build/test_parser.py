@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.build.errors import DockerfileError
-from cri_runtime.build.instructions import (
+from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.cri_runtime.build.instructions import (
     Arg,
     Command,
     Copy,
@@ -21,7 +21,7 @@ from cri_runtime.build.instructions import (
     Volume,
     read,
 )
-from cri_runtime.build.parser import parse
+from knarr.cri_runtime.build.parser import parse
 
 
 def only(text: str) -> Instruction:

@@ -7,7 +7,7 @@ import io
 
 import pytest
 
-from cri_runtime.build.parser import parse
+from knarr.cri_runtime.build.parser import parse
 
 peer = pytest.importorskip("dockerfile_parse", reason="dockerfile-parse is not installed")
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from cri_runtime.build.errors import PlanError
-from cri_runtime.build.instructions import read
-from cri_runtime.build.parser import parse
-from cri_runtime.build.plan import Plan, plan_build
+from knarr.cri_runtime.build.errors import PlanError
+from knarr.cri_runtime.build.instructions import read
+from knarr.cri_runtime.build.parser import parse
+from knarr.cri_runtime.build.plan import Plan, plan_build
 
 STAGES = """
 ARG BASE=alpine

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.build.context.remote import download, is_repository, is_url, resolve_subdirectory
-from cri_runtime.build.errors import BuildError
-from ctl.client.images.client import pb
-from ctl.projects.build.commands import _open_context
+from knarr.cri_runtime.build.context.remote import download, is_repository, is_url, resolve_subdirectory
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.ctl.client.images.client import pb
+from knarr.ctl.projects.build.commands import _open_context
 
 
 @pytest.mark.parametrize(

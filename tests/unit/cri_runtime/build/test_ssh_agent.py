@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.build.ssh_agent import forward_agent
+from knarr.cri_runtime.build.ssh_agent import forward_agent
 
 
 async def upper(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.cgroups import Limits, detect
-from cri_runtime.cgroups.base import CgroupError, Cgroups
-from cri_runtime.cgroups.detect import parse
-from cri_runtime.cgroups.v1 import V1
-from cri_runtime.cgroups.v2 import V2
+from knarr.cri_runtime.cgroups import Limits, detect
+from knarr.cri_runtime.cgroups.base import CgroupError, Cgroups
+from knarr.cri_runtime.cgroups.detect import parse
+from knarr.cri_runtime.cgroups.v1 import V1
+from knarr.cri_runtime.cgroups.v2 import V2
 
 pytestmark = pytest.mark.root
 

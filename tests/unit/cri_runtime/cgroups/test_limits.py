@@ -2,9 +2,9 @@
 
 import pytest
 
-from cri_runtime.cgroups.detect import parse
-from cri_runtime.cgroups.devices import assemble
-from cri_runtime.cgroups.limits import DeviceRule, Limits, v1_writes, v2_writes, weight_of
+from knarr.cri_runtime.cgroups.detect import parse
+from knarr.cri_runtime.cgroups.devices import assemble
+from knarr.cri_runtime.cgroups.limits import DeviceRule, Limits, v1_writes, v2_writes, weight_of
 
 
 @pytest.mark.parametrize(("shares", "weight"), [(2, 1), (3, 2), (1024, 100), (262144, 10000), (0, 1), (10**9, 10000)])

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from cri_runtime.cgroups import DeviceRule, Limits, detect
-from cri_runtime.cgroups.base import CgroupError, Cgroups
-from cri_runtime.cgroups.v2 import V2
+from knarr.cri_runtime.cgroups import DeviceRule, Limits, detect
+from knarr.cri_runtime.cgroups.base import CgroupError, Cgroups
+from knarr.cri_runtime.cgroups.v2 import V2
 
 TOP = Path("/sys/fs/cgroup")
 pytestmark = [

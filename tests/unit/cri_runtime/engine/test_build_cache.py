@@ -2,9 +2,9 @@
 
 import pytest
 
-from cri_runtime.engine.build.cache import PruneOptions, convert_filters, parse_buildkit_filters
-from cri_runtime.engine.filters import Filters
-from protos.knarr.images_pb2 import CacheEntry
+from knarr.cri_runtime.engine.build.cache import PruneOptions, convert_filters, parse_buildkit_filters
+from knarr.cri_runtime.engine.filters import Filters
+from knarr.protos.knarr.images_pb2 import CacheEntry
 
 ENTRIES = [
     CacheEntry(id="new", size_bytes=10, used_s=3),

@@ -5,12 +5,12 @@ import random
 
 import pytest
 
-from cri_runtime.engine.errors import BadRequest, Conflict
-from cri_runtime.engine.go_json import conform, decode
-from cri_runtime.engine.model import legacy_format, names, record, restarts, settings, translate
-from cri_runtime.engine.model.docker_types import Config
-from cri_runtime.engine.model.mounts import requested_mounts
-from cri_runtime.engine.model.record import Container, Mount, Port, State
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict
+from knarr.cri_runtime.engine.go_json import conform, decode
+from knarr.cri_runtime.engine.model import legacy_format, names, record, restarts, settings, translate
+from knarr.cri_runtime.engine.model.docker_types import Config
+from knarr.cri_runtime.engine.model.mounts import requested_mounts
+from knarr.cri_runtime.engine.model.record import Container, Mount, Port, State
 
 IMAGE = {"Entrypoint": ["entry"], "Cmd": ["cmd"], "Env": ["A=image", "B=image"], "Labels": {"from": "image"}}
 S = 10**9

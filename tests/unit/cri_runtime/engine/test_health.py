@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.engine.streams.health import SECOND, HealthCheck
+from knarr.cri_runtime.engine.streams.health import SECOND, HealthCheck
 
 
 def check_of(shell: list[str] | None = None, **fields: Any) -> HealthCheck | None:

@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build import context_cache
-from cri_runtime.build.context_cache import CachedContext, ContextCache
-from cri_runtime.build.errors import BuildError
-from cri_runtime.build.execute import Builder
-from cri_runtime.build.request import BuildRequest
-from cri_runtime.engine.build.buildkit import filesync
-from cri_runtime.engine.build.buildkit.context_update import ContextUpdate
-from cri_runtime.images.storage.store import ImageStore
-from protos.buildkit import buildkit_pb2 as bk
+from knarr.cri_runtime.build import context_cache
+from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.execute import Builder
+from knarr.cri_runtime.build.request import BuildRequest
+from knarr.cri_runtime.engine.build.buildkit import filesync
+from knarr.cri_runtime.engine.build.buildkit.context_update import ContextUpdate
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.protos.buildkit import buildkit_pb2 as bk
 
 pytestmark = pytest.mark.root
 

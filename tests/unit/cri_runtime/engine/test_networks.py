@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.engine.errors import BadRequest, EngineError
-from cri_runtime.engine.go_json import conform, decode
-from cri_runtime.engine.model import request_types, settings
-from cri_runtime.engine.model.docker_types import Config, Endpoint
-from cri_runtime.engine.model.record import Container, Port
-from cri_runtime.engine.networks import definition, endpoints, files, ports
-from ctl.container.network import pools
-from ctl.lib.errors import CtlError
+from knarr.cri_runtime.engine.errors import BadRequest, EngineError
+from knarr.cri_runtime.engine.go_json import conform, decode
+from knarr.cri_runtime.engine.model import request_types, settings
+from knarr.cri_runtime.engine.model.docker_types import Config, Endpoint
+from knarr.cri_runtime.engine.model.record import Container, Port
+from knarr.cri_runtime.engine.networks import definition, endpoints, files, ports
+from knarr.ctl.container.network import pools
+from knarr.ctl.lib.errors import CtlError
 from knarr.linux.port_holder import Holder
 
 ID = "0123456789ab" * 5 + "cdef"
@@ -197,7 +197,11 @@ def test_ctl_puts_each_address_into_its_subnet() -> None:
 
 @pytest.mark.parametrize(
     ("address", "module", "is_lent"),
-    [("127.0.0.1", "proxy.worker", True), ("0.0.0.0", "proxy.worker", False), ("127.0.0.1", "http.server", False)],
+    [
+        ("127.0.0.1", "knarr.proxy.worker", True),
+        ("0.0.0.0", "knarr.proxy.worker", False),
+        ("127.0.0.1", "http.server", False),
+    ],
 )
 async def test_a_container_takes_over_only_a_port_that_the_proxy_has_on_localhost(
     address: str, module: str, is_lent: bool, monkeypatch: pytest.MonkeyPatch

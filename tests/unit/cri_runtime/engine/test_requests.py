@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cri_runtime.engine import events
-from cri_runtime.engine.errors import BadRequest, Unavailable
-from cri_runtime.engine.filters import Filters, parse_time
-from cri_runtime.engine.go_json import Map, Pointer, StringOrList, conform, schema_of
-from cri_runtime.engine.images.registries import logins_of
-from cri_runtime.engine.model.request_types import ContainerCreate
+from knarr.cri_runtime.engine import events
+from knarr.cri_runtime.engine.errors import BadRequest, Unavailable
+from knarr.cri_runtime.engine.filters import Filters, parse_time
+from knarr.cri_runtime.engine.go_json import Map, Pointer, StringOrList, conform, schema_of
+from knarr.cri_runtime.engine.images.registries import logins_of
+from knarr.cri_runtime.engine.model.request_types import ContainerCreate
 
 CREATE_REQUEST = schema_of(ContainerCreate)
 

@@ -5,14 +5,14 @@ import os
 
 import pytest
 
-from cri_runtime.engine.legacy_runtime import parse_start_failure
-from cri_runtime.engine.model.start_errors import container_error, exec_error
-from cri_runtime.pod.errors import StartFailed, UnknownUser
-from cri_runtime.pod.lifecycle import start_error_text
-from cri_runtime.service.errors import start_failure_of
-from cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure
-from cri_runtime.shim.init import not_found_failure
-from protos.knarr.pods_pb2 import StartFailure
+from knarr.cri_runtime.engine.legacy_runtime import parse_start_failure
+from knarr.cri_runtime.engine.model.start_errors import container_error, exec_error
+from knarr.cri_runtime.pod.errors import StartFailed, UnknownUser
+from knarr.cri_runtime.pod.lifecycle import start_error_text
+from knarr.cri_runtime.service.errors import start_failure_of
+from knarr.cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure
+from knarr.cri_runtime.shim.init import not_found_failure
+from knarr.protos.knarr.pods_pb2 import StartFailure
 
 
 def failed(step: str, number: int) -> Failure:

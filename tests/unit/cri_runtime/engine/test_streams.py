@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.engine.errors import BadRequest, EngineError
-from cri_runtime.engine.streams import stats
-from cri_runtime.engine.streams.client_io import BACKLOG_BYTES, DetachKeys, OutputBuffer, parse_keys
-from cri_runtime.engine.streams.files import clean_path
-from cri_runtime.engine.streams.logs import LogOptions, details_of, read_log
 from knarr.containers.crilog import Entry
+from knarr.cri_runtime.engine.errors import BadRequest, EngineError
+from knarr.cri_runtime.engine.streams import stats
+from knarr.cri_runtime.engine.streams.client_io import BACKLOG_BYTES, DetachKeys, OutputBuffer, parse_keys
+from knarr.cri_runtime.engine.streams.files import clean_path
+from knarr.cri_runtime.engine.streams.logs import LogOptions, details_of, read_log
 
 
 @pytest.mark.parametrize("cut", range(1, 8))

@@ -9,22 +9,22 @@ from typing import is_typeddict
 
 import pytest
 
-from cri_runtime import build, engine
-from cri_runtime.build import instructions, parser, state
-from cri_runtime.build.errors import DockerfileError
-from cri_runtime.build.mounts import RunMount, parse_mount
-from cri_runtime.engine.api import app, parameters
-from cri_runtime.engine.build.buildkit import support as buildkit
-from cri_runtime.engine.build.buildkit.progress import Feed
-from cri_runtime.engine.containers.attempts import tmpfs_flags
-from cri_runtime.engine.errors import BadRequest, Unsupported
-from cri_runtime.engine.go_json import Map, NoAction, Pointer, conform, decode, schema_of, unknown_fields
-from cri_runtime.engine.model import request_types, settings, support, translate
-from cri_runtime.engine.model.docker_types import Config, ExecConfig
-from cri_runtime.engine.model.record import Container
-from cri_runtime.engine.networks import definition
+from knarr.cri_runtime import build, engine
+from knarr.cri_runtime.build import instructions, parser, state
+from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.cri_runtime.build.mounts import RunMount, parse_mount
+from knarr.cri_runtime.engine.api import app, parameters
+from knarr.cri_runtime.engine.build.buildkit import support as buildkit
+from knarr.cri_runtime.engine.build.buildkit.progress import Feed
+from knarr.cri_runtime.engine.containers.attempts import tmpfs_flags
+from knarr.cri_runtime.engine.errors import BadRequest, Unsupported
+from knarr.cri_runtime.engine.go_json import Map, NoAction, Pointer, conform, decode, schema_of, unknown_fields
+from knarr.cri_runtime.engine.model import request_types, settings, support, translate
+from knarr.cri_runtime.engine.model.docker_types import Config, ExecConfig
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.networks import definition
 from knarr.linux.constants import MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
-from protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.buildkit import buildkit_pb2 as bk
 
 ENGINE = Path(engine.__file__).parent
 BODIES = [schema_of(kind) for kind in (ExecConfig, *vars(request_types).values()) if is_typeddict(kind)]

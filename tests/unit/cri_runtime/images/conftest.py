@@ -13,19 +13,19 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.client.hosts import Registries
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.layers.layer import LayerReader
-from cri_runtime.images.layers.unpack import Limits, Usage, unpack
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor, ImageConfig, Platform
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
-from cri_runtime.registry.app import Registry
-from cri_runtime.registry.repositories import Repositories
-from cri_runtime.registry.serve import running
+from knarr.cri_runtime.images.client.hosts import Registries
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.unpack import Limits, Usage, unpack
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor, ImageConfig, Platform
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.registry.app import Registry
+from knarr.cri_runtime.registry.repositories import Repositories
+from knarr.cri_runtime.registry.serve import running
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.errors import ImageNotFound, InvalidArchive, InvalidManifest
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import OCI_INDEX, ImageConfig, Platform
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer import archive
+from knarr.cri_runtime.images.errors import ImageNotFound, InvalidArchive, InvalidManifest
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, ImageConfig, Platform
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer import archive
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.errors import BlobNotFound, ContentMismatch, InvalidManifest
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.errors import BlobNotFound, ContentMismatch, InvalidManifest
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
 
 
 def test_a_blob_is_found_under_its_digest(tmp_path: Path) -> None:
@@ -69,7 +69,7 @@ def test_sweep_keeps_referenced_and_new_blobs(tmp_path: Path) -> None:
 WRITER = """
 import sys
 from pathlib import Path
-from cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.content.blobs import BlobStore
 blobs = BlobStore(Path(sys.argv[1]))
 print("ready", flush=True)
 for n in range(100000):

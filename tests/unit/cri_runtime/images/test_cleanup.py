@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.images.content import cleanup
-from cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.content import cleanup
+from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.linux.trees import remove_tree
 
 

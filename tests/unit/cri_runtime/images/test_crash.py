@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor, ImageConfig
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor, ImageConfig
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]
@@ -23,9 +23,9 @@ Make = Callable[..., Any]
 WORKER = """
 import asyncio, io, sys, tarfile
 from pathlib import Path
-from cri_runtime.images.layers.layer import LayerWriter, file_entry
-from cri_runtime.images.oci.manifest import ImageConfig
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.layers.layer import LayerWriter, file_entry
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 def layer(store, name):
     with LayerWriter(store.blobs) as writer:

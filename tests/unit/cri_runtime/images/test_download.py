@@ -13,17 +13,17 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.client import remote
-from cri_runtime.images.client.hosts import Registries
-from cri_runtime.images.client.remote import Remote, Session
-from cri_runtime.images.content import blobs
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.errors import RegistryUnavailable
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.storage.image import Image
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer import pull
-from cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.client import remote
+from knarr.cri_runtime.images.client.hosts import Registries
+from knarr.cri_runtime.images.client.remote import Remote, Session
+from knarr.cri_runtime.images.content import blobs
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.errors import RegistryUnavailable
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.storage.image import Image
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer import pull
+from knarr.cri_runtime.images.transfer.pull import Puller
 
 pytestmark = pytest.mark.root
 STEP = 10_000

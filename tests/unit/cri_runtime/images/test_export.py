@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.images.layers.export import export
+from knarr.cri_runtime.images.layers.export import export
 
 pytestmark = pytest.mark.root
 

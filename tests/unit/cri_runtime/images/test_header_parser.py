@@ -13,12 +13,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.images.errors import ImageError
-from cri_runtime.images.layers import header_parser as subject
-from cri_runtime.images.layers.header_parser import Header, headers
-from cri_runtime.images.layers.layer import LayerReader
-from cri_runtime.images.layers.unpack import unpack
-from cri_runtime.images.layers.validation import BoundedTarInfo
+from knarr.cri_runtime.images.errors import ImageError
+from knarr.cri_runtime.images.layers import header_parser as subject
+from knarr.cri_runtime.images.layers.header_parser import Header, headers
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.unpack import unpack
+from knarr.cri_runtime.images.layers.validation import BoundedTarInfo
 
 Make = Callable[..., Any]
 FORMATS = [tarfile.USTAR_FORMAT, tarfile.GNU_FORMAT, tarfile.PAX_FORMAT]

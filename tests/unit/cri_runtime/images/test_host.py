@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.images.errors import HostProgramError, InvalidReference
-from cri_runtime.images.host.layout import Directory, HostFile, Layout, Link
-from cri_runtime.images.host.libraries import Libraries
-from cri_runtime.images.host.pack import from_host, plan_image
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.errors import HostProgramError, InvalidReference
+from knarr.cri_runtime.images.host.layout import Directory, HostFile, Layout, Link
+from knarr.cri_runtime.images.host.libraries import Libraries
+from knarr.cri_runtime.images.host.pack import from_host, plan_image
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 pytestmark = pytest.mark.slow
 

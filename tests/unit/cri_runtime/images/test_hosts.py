@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.images.client.hosts import Auth, Registries, RegistriesFileError, is_loopback, load_registries
+from knarr.cri_runtime.images.client.hosts import Auth, Registries, RegistriesFileError, is_loopback, load_registries
 
 
 def load(tmp_path: Path, text: str) -> Registries:

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from cri_runtime.images.content.blobs import BlobStore
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.layer import LayerReader, LayerWriter, directory_entry, file_entry
-from cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.content.blobs import BlobStore
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import LayerReader, LayerWriter, directory_entry, file_entry
+from knarr.cri_runtime.images.oci.digest import Digest
 
 DATA = bytes(range(256)) * 5000
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from cri_runtime.images.locks import KeyedLocks
+from knarr.cri_runtime.images.locks import KeyedLocks
 
 
 async def test_a_lock_is_exclusive_per_key_and_dropped_after_use() -> None:

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.images.errors import InvalidManifest
-from cri_runtime.images.oci import manifest
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import (
+from knarr.cri_runtime.images.errors import InvalidManifest
+from knarr.cri_runtime.images.oci import manifest
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import (
     DOCKER_CONFIG,
     DOCKER_MANIFEST,
     OCI_CONFIG,
@@ -27,7 +27,7 @@ from cri_runtime.images.oci.manifest import (
     parse_descriptor,
     parse_document,
 )
-from cri_runtime.images.oci.variants import amd64_level
+from knarr.cri_runtime.images.oci.variants import amd64_level
 
 A, B, C = (Digest.of(x) for x in (b"a", b"b", b"c"))
 

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.images.errors import InvalidDigest, InvalidReference
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.reference import normalize, parse
+from knarr.cri_runtime.images.errors import InvalidDigest, InvalidReference
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.reference import normalize, parse
 
 HEX = "a" * 64
 

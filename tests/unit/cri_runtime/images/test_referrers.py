@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.client.hosts import Registries, Settings
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.errors import ImageInUse, ImageNotFound, NotAnImage
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import EMPTY_JSON, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, Descriptor, dump
-from cri_runtime.images.storage.image import Artifact, Image
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer import archive
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.images.client.hosts import Registries, Settings
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.errors import ImageInUse, ImageNotFound, NotAnImage
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import EMPTY_JSON, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, Descriptor, dump
+from knarr.cri_runtime.images.storage.image import Artifact, Image
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer import archive
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

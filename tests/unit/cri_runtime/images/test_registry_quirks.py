@@ -17,15 +17,15 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.client.hosts import Auth, Registries, Settings
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.errors import ContentMismatch, InvalidManifest, RegistryDenied, RegistryUnavailable
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import OCI_INDEX, OCI_MANIFEST, Platform, dump
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.progress import Progress
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.images.client.hosts import Auth, Registries, Settings
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.errors import ContentMismatch, InvalidManifest, RegistryDenied, RegistryUnavailable
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, OCI_MANIFEST, Platform, dump
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.progress import Progress
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]
@@ -475,7 +475,7 @@ async def test_a_token_that_the_registry_no_longer_accepts_is_replaced(
         await Pusher(store, Registries(), session).push("kubia", f"{direct}/k")
         puller = Puller(ImageStore(tmp_path / "o"), Registries(), session)
         for now, is_revoked in ((0, False), (299, True), (600, True)):
-            monkeypatch.setattr("cri_runtime.images.client.session._now", lambda now=now: now)
+            monkeypatch.setattr("knarr.cri_runtime.images.client.session._now", lambda now=now: now)
             issued.extend(["another"] * is_revoked)
             await puller.pull(f"{address}/k")
     assert refused == ["token-0"]  # one that has expired is not sent

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.client.hosts import Registries
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.client.hosts import Registries
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.pull import Puller
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

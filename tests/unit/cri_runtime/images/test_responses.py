@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from cri_runtime.images.client.challenges import Challenge, parse_challenges, scopes
-from cri_runtime.images.client.responses import error_from_response, format_duration, message, retry_after_s
-from cri_runtime.images.errors import RegistryUnavailable
+from knarr.cri_runtime.images.client.challenges import Challenge, parse_challenges, scopes
+from knarr.cri_runtime.images.client.responses import error_from_response, format_duration, message, retry_after_s
+from knarr.cri_runtime.images.errors import RegistryUnavailable
 from knarr.network.http_proxy import is_exempt, proxy_of
 
 

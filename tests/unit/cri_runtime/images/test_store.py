@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.errors import (
+from knarr.cri_runtime.images.errors import (
     AmbiguousId,
     ContentMismatch,
     ImageInUse,
@@ -17,9 +17,9 @@ from cri_runtime.images.errors import (
     InvalidManifest,
     InvalidReference,
 )
-from cri_runtime.images.oci.manifest import OCI_INDEX, OCI_LAYER, Descriptor, ImageConfig
-from cri_runtime.images.storage import catalog
-from cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, OCI_LAYER, Descriptor, ImageConfig
+from knarr.cri_runtime.images.storage import catalog
+from knarr.cri_runtime.images.storage.store import ImageStore
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

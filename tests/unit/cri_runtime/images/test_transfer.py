@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.client.hosts import Auth, Registries, Settings
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.errors import (
+from knarr.cri_runtime.images.client.hosts import Auth, Registries, Settings
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.errors import (
     ContentMismatch,
     ImageError,
     InvalidManifest,
@@ -23,12 +23,12 @@ from cri_runtime.images.errors import (
     RegistryUnavailable,
     UnsafeLayer,
 )
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, Platform, dump
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.progress import Progress
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, Platform, dump
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.progress import Progress
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]
@@ -226,7 +226,7 @@ async def test_invalid_content_from_a_registry_leaves_the_store_unchanged(
 
 
 async def test_a_hostile_layer_is_refused(lab: Lab, store: ImageStore, tar: Make, e: Make, tmp_path: Path) -> None:
-    from cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, Descriptor, ImageConfig, Manifest
+    from knarr.cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, Descriptor, ImageConfig, Manifest
 
     data = tar(e("../evil", b"x"))
     config = ImageConfig(diff_ids=(Digest.of(data),)).to_bytes()

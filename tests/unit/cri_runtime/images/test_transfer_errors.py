@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.client.hosts import Auth, Registries, Settings
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.errors import (
+from knarr.cri_runtime.images.client.hosts import Auth, Registries, Settings
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.errors import (
     ContentMismatch,
     InvalidManifest,
     NotInRegistry,
@@ -25,10 +25,10 @@ from cri_runtime.images.errors import (
     RegistryError,
     RegistryUnavailable,
 )
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

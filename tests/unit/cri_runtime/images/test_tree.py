@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.tree import OPAQUE_XATTR, Stack, Tree, resolve, split
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.tree import OPAQUE_XATTR, Stack, Tree, resolve, split
 
 names = st.sampled_from(["a", "b", "c", ".."])
 paths = st.lists(names, max_size=5).map(tuple)

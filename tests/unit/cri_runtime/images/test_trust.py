@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.client.hosts import Auth, Registries, RegistriesFileError, load_registries
-from cri_runtime.images.client.remote import Remote, Session
-from cri_runtime.images.errors import RegistryDenied, RegistryError, RegistryUnavailable
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.images.client.hosts import Auth, Registries, RegistriesFileError, load_registries
+from knarr.cri_runtime.images.client.remote import Remote, Session
+from knarr.cri_runtime.images.errors import RegistryDenied, RegistryError, RegistryUnavailable
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
 
 Make = Callable[..., Any]
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

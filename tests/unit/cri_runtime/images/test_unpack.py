@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layers.tree import OPAQUE_XATTR
-from cri_runtime.images.layers.unpack import Limits
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.tree import OPAQUE_XATTR
+from knarr.cri_runtime.images.layers.unpack import Limits
 
 pytestmark = pytest.mark.root
 

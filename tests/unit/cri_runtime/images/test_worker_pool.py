@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.images.oci.manifest import chain_ids
-from cri_runtime.images.storage.snapshots import Snapshots
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.worker import THREAD_BYTES_MIN
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import chain_ids
+from knarr.cri_runtime.images.storage.snapshots import Snapshots
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.worker import THREAD_BYTES_MIN
 
 pytestmark = pytest.mark.root
 
@@ -102,7 +102,7 @@ def children() -> list[int]:
     for path in Path("/proc/self/task").glob("*/children"):
         with suppress(FileNotFoundError, ProcessLookupError):  # a thread or a process has exited
             for pid in path.read_text().split():
-                if b"cri_runtime.images.worker" in Path("/proc", pid, "cmdline").read_bytes():
+                if b"knarr.cri_runtime.images.worker" in Path("/proc", pid, "cmdline").read_bytes():
                     pids.append(int(pid))
     return pids
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.storage.workloads import WorkloadImages
-from cri_runtime.service.images_cri import ImageService
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.storage.workloads import WorkloadImages
+from knarr.cri_runtime.service.images_cri import ImageService
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 

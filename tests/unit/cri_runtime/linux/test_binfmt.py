@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.linux import binfmt
-from cri_runtime.linux.binfmt import has_interpreter
+from knarr.cri_runtime.linux import binfmt
+from knarr.cri_runtime.linux.binfmt import has_interpreter
 
 QEMU = """{state}
 interpreter /usr/libexec/qemu-binfmt/aarch64-binfmt-P

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.linux import bpf, seccomp_profiles
-from cri_runtime.linux.bpf import ALLOW, ENOSYS, EPERM, ERRNO, KILL_PROCESS, Arg, Op, Profile, Rule
-from cri_runtime.linux.syscalls32 import numbers_of
+from knarr.cri_runtime.linux import bpf, seccomp_profiles
+from knarr.cri_runtime.linux.bpf import ALLOW, ENOSYS, EPERM, ERRNO, KILL_PROCESS, Arg, Op, Profile, Rule
+from knarr.cri_runtime.linux.syscalls32 import numbers_of
 from knarr.linux.syscalls import NUMBERS, number_of
 
 MACHINES = ("x86_64", "aarch64")

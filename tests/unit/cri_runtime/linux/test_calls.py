@@ -5,9 +5,9 @@ import gc
 import os
 import struct
 
-from cri_runtime.linux import calls, elf
-from cri_runtime.linux.calls import Call
-from cri_runtime.linux.elf import sealed_memfd
+from knarr.cri_runtime.linux import calls, elf
+from knarr.cri_runtime.linux.calls import Call
+from knarr.cri_runtime.linux.elf import sealed_memfd
 from knarr.linux.constants import AT_FDCWD
 
 MACHINE = os.uname().machine

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.linux import calls
-from cri_runtime.shim import reaper
+from knarr.cri_runtime.linux import calls
+from knarr.cri_runtime.shim import reaper
 
 
 @pytest.mark.parametrize("machine", calls.CODE)

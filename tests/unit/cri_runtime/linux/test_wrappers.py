@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.linux import namespace, sockets
+from knarr.cri_runtime.linux import namespace, sockets
 from knarr.linux import constants as c
 from tests.support.forked import in_child
 
@@ -19,7 +19,7 @@ pytestmark = [
 
 CLONE = """
 import os, sys
-from cri_runtime.linux import namespace
+from knarr.cri_runtime.linux import namespace
 
 pid, _ = namespace.clone3(0, os.open(sys.argv[1], os.O_RDONLY | os.O_DIRECTORY))
 if pid == 0:
@@ -29,7 +29,7 @@ sys.exit(os.waitpid(pid, 0)[1] != 0)
 """Runs in a new interpreter: a forked child may have gRPC threads, and clone3 needs a single-threaded caller."""
 CLONE_PID = """
 import os, signal, sys
-from cri_runtime.linux import namespace
+from knarr.cri_runtime.linux import namespace
 from knarr.linux.constants import CLONE_NEWPID
 
 pid, pidfd = namespace.clone3(CLONE_NEWPID)

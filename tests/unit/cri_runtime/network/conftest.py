@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.linux.links import set_link_up
-from cri_runtime.network import BridgeNetwork
+from knarr.cri_runtime.linux.links import set_link_up
+from knarr.cri_runtime.network import BridgeNetwork
 from knarr.linux.netlink import Netlink
 
 CLONE_NEWNET = 0x40000000

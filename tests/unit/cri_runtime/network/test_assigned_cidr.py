@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.network import BridgeNetwork
-from cri_runtime.network.assigned_cidr import AssignedNetwork
-from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import PodIdentity
+from knarr.cri_runtime.network import BridgeNetwork
+from knarr.cri_runtime.network.assigned_cidr import AssignedNetwork
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.network.types import PodIdentity
 
 POD = PodIdentity("default", "a", "1")
 

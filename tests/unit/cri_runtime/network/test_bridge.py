@@ -15,12 +15,18 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.linux.links import add_veth, get_link, parse_link
-from cri_runtime.network import BridgeNetwork, PodIdentity
-from cri_runtime.network.bridge import device_of
-from cri_runtime.network.errors import AddressesExhausted, DeviceConflict, HostPortTaken, KernelRefused, NetworkError
+from knarr.cri_runtime.linux.links import add_veth, get_link, parse_link
+from knarr.cri_runtime.network import BridgeNetwork, PodIdentity
+from knarr.cri_runtime.network.bridge import device_of
+from knarr.cri_runtime.network.errors import (
+    AddressesExhausted,
+    DeviceConflict,
+    HostPortTaken,
+    KernelRefused,
+    NetworkError,
+)
 from knarr.linux.netlink import Netlink
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = [pytest.mark.needs("ip", "nft"), pytest.mark.root]
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.network import CNINetwork, PodIdentity
-from cri_runtime.network.cni_config import addresses_of, find_config, load_config, request_of, runtime_config
-from cri_runtime.network.errors import ConfigInvalid, PluginFailed
+from knarr.cri_runtime.network import CNINetwork, PodIdentity
+from knarr.cri_runtime.network.cni_config import addresses_of, find_config, load_config, request_of, runtime_config
+from knarr.cri_runtime.network.errors import ConfigInvalid, PluginFailed
 
 PLUGINS = Path("/usr/lib/cni")
 POD = PodIdentity("default", "kubia", "uid-1")

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.network import BridgeNetwork
+from knarr.cri_runtime.network import BridgeNetwork
 
 pytestmark = [pytest.mark.needs("ip", "nft"), pytest.mark.root]
 
@@ -19,7 +19,7 @@ DAEMON = """
 import asyncio, sys
 from dataclasses import dataclass
 from pathlib import Path
-from cri_runtime.network import BridgeNetwork, PodIdentity
+from knarr.cri_runtime.network import BridgeNetwork, PodIdentity
 
 @dataclass(frozen=True)
 class Mapping:

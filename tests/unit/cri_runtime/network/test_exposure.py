@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.network import BridgeNetwork, PodIdentity
-from cri_runtime.network.types import Subnet, UserNetwork
-from ctl.local.state.lock import claim, claim_network
+from knarr.cri_runtime.network import BridgeNetwork, PodIdentity
+from knarr.cri_runtime.network.types import Subnet, UserNetwork
+from knarr.ctl.local.state.lock import claim, claim_network
 from knarr.linux import locks
-from protos.cri.runtime_pb2 import PortMapping
+from knarr.protos.cri.runtime_pb2 import PortMapping
 from tests.support.firewalls import load
 
 pytestmark = [pytest.mark.needs("ip", "nft"), pytest.mark.root]

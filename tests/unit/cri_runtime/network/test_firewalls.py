@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from support.waiting import run_ready_tasks, until_async
 
-from cri_runtime.network import BridgeNetwork, PodIdentity
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.cri_runtime.network import BridgeNetwork, PodIdentity
 from knarr.linux.firewall import kernel
 from knarr.linux.firewall.packets import pod_packets
 from tests.support.firewalls import FIREWALLS, load, saved
@@ -153,7 +153,7 @@ DAMAGES = {
 async def test_damage_to_the_network_by_other_software_is_repaired(
     place: Topology, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.1)
+    monkeypatch.setattr("knarr.cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.1)
     await attach(network, place)
     for name, damage in DAMAGES.items():
         run("sh", "-ec", damage)
@@ -180,7 +180,7 @@ async def test_no_repair_outlives_its_cancellation(
         may_continue.wait()
         return repair(*args)
 
-    monkeypatch.setattr("cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.01 if step == "_repair" else 3600)
+    monkeypatch.setattr("knarr.cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.01 if step == "_repair" else 3600)
     monkeypatch.setattr(network, step, paused)
     monitor = asyncio.create_task(network.keep())
     try:

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from cri_runtime.network import BridgeNetwork
-from cri_runtime.network.types import Subnet, UserNetwork
+from knarr.cri_runtime.network import BridgeNetwork
+from knarr.cri_runtime.network.types import Subnet, UserNetwork
 from knarr.linux import forwarding, netns
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 
@@ -126,7 +126,9 @@ async def test_only_containers_are_forwarded_until_the_last_network_is_gone(
 ) -> None:
     before = host_settings()
     (first, one), (second, two) = await host.start(1), await host.start(2)
-    monkeypatch.setattr("cri_runtime.network.bridge.CHECK_INTERVAL_S", 1000)  # the kernel notifies of a new device
+    monkeypatch.setattr(
+        "knarr.cri_runtime.network.bridge.CHECK_INTERVAL_S", 1000
+    )  # the kernel notifies of a new device
     monitor = asyncio.create_task(first.keep())
     await asyncio.sleep(0)
     later = host.neighbor("later", 3)
@@ -155,7 +157,7 @@ async def test_ipv6_is_forwarded_only_while_a_network_has_it(host: Host) -> None
 async def test_a_program_that_starts_later_takes_forwarding_over(
     host: Host, lan: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cri_runtime.network.bridge.CHECK_INTERVAL_S", 1000)  # the kernel notifies of it
+    monkeypatch.setattr("knarr.cri_runtime.network.bridge.CHECK_INTERVAL_S", 1000)  # the kernel notifies of it
     network, container = await host.start()
     theirs = host.neighbor("port", 3, bridge="docker0")
     monitor = asyncio.create_task(network.keep())

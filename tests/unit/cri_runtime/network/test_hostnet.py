@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.network import BridgeNetwork, PodIdentity
-from cri_runtime.network.errors import AddressesExhausted
-from cri_runtime.network.hostports import list_host_ports
-from cri_runtime.network.types import HostNetwork
+from knarr.cri_runtime.network import BridgeNetwork, PodIdentity
+from knarr.cri_runtime.network.errors import AddressesExhausted
+from knarr.cri_runtime.network.hostports import list_host_ports
+from knarr.cri_runtime.network.types import HostNetwork
 from knarr.linux import netns
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
-from protos.cri.runtime_pb2 import UDP, PortMapping
+from knarr.protos.cri.runtime_pb2 import UDP, PortMapping
 
 pytestmark = pytest.mark.root
 

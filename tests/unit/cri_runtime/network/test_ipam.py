@@ -7,9 +7,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from cri_runtime.network.errors import AddressesExhausted
-from cri_runtime.network.ipam import AddressPool
-from cri_runtime.network.types import Subnet
+from knarr.cri_runtime.network.errors import AddressesExhausted
+from knarr.cri_runtime.network.ipam import AddressPool
+from knarr.cri_runtime.network.types import Subnet
 
 
 def pool(directory: Path, cidr: str = "10.250.1.0/29") -> AddressPool:

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from support.waiting import until_async
 
-from cri_runtime.network.relay import Hop, Relay, Side
+from knarr.cri_runtime.network.relay import Hop, Relay, Side
 
 
 class CountingSide(Side):

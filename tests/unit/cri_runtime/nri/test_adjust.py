@@ -2,11 +2,11 @@
 
 import pytest
 
-from cri_runtime.nri.adjust import Adjuster, change_resources
-from cri_runtime.nri.messages import new_container, resources_of
-from cri_runtime.pod.errors import PluginRefused
-from protos.cri import nri_pb2 as nri
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.nri.adjust import Adjuster, change_resources
+from knarr.cri_runtime.nri.messages import new_container, resources_of
+from knarr.cri_runtime.pod.errors import PluginRefused
+from knarr.protos.cri import nri_pb2 as nri
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 def apply_adjustment(adjustment: nri.ContainerAdjustment, **config: object) -> cri.ContainerConfig:

@@ -6,8 +6,8 @@ import socket
 import pytest
 import uvloop
 
-from cri_runtime.nri.connection import Connection
-from cri_runtime.nri.errors import PluginDisconnected
+from knarr.cri_runtime.nri.connection import Connection
+from knarr.cri_runtime.nri.errors import PluginDisconnected
 
 
 async def call_after_the_loss() -> None:

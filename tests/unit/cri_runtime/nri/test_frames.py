@@ -6,7 +6,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.nri.frames import INNER, MESSAGE_MAX, OUTER, PLUGIN, RUNTIME, Decoder, FrameError, Message, encode
+from knarr.cri_runtime.nri.frames import (
+    INNER,
+    MESSAGE_MAX,
+    OUTER,
+    PLUGIN,
+    RUNTIME,
+    Decoder,
+    FrameError,
+    Message,
+    encode,
+)
 
 messages = st.builds(
     Message,

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from cri_runtime.nri.gate import Gate
+from knarr.cri_runtime.nri.gate import Gate
 
 
 async def settle() -> None:

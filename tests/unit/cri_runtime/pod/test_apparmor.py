@@ -2,10 +2,10 @@
 
 import pytest
 
-from cri_runtime.linux import apparmor as kernel
-from cri_runtime.pod.apparmor import AppArmor
-from cri_runtime.pod.errors import InvalidConfig
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.linux import apparmor as kernel
+from knarr.cri_runtime.pod.apparmor import AppArmor
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.protos.cri import runtime_pb2 as cri
 
 Profile = cri.SecurityProfile
 NAMED = [

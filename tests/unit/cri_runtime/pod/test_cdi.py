@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.pod.cdi import inject
-from cri_runtime.pod.errors import InvalidConfig
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod.cdi import inject
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.protos.cri import runtime_pb2 as cri
 
 GPU = {"name": "gpu0", "containerEdits": {"env": ["GPU=0"], "deviceNodes": [{"path": "/dev/null"}]}}
 

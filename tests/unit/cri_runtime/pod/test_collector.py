@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from cri_runtime.pod import execs
-from cri_runtime.pod.execs import Collector
+from knarr.cri_runtime.pod import execs
+from knarr.cri_runtime.pod.execs import Collector
 
 
 async def test_a_remaining_writer_is_read_no_longer_than_a_full_pipe(monkeypatch: pytest.MonkeyPatch) -> None:

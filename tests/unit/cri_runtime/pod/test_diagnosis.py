@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.pod.diagnosis import diagnose
+from knarr.cri_runtime.pod.diagnosis import diagnose
 
 
 @pytest.fixture

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.images.oci.manifest import ImageConfig
-from cri_runtime.pod import spec
-from cri_runtime.pod.users import User
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.pod import spec
+from knarr.cri_runtime.pod.users import User
+from knarr.protos.cri import runtime_pb2 as cri
 
 DEFAULT = cri.SecurityProfile(profile_type=cri.SecurityProfile.RuntimeDefault)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.pod.id_shifting import copy_with_shifted_ids
+from knarr.cri_runtime.pod.id_shifting import copy_with_shifted_ids
 
 
 @pytest.mark.root

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.pod.events import Kind
-from cri_runtime.pod.records import ContainerRecord, Status
-from cri_runtime.pod.reports import apply
-from cri_runtime.pod.state import Container
+from knarr.cri_runtime.pod.events import Kind
+from knarr.cri_runtime.pod.records import ContainerRecord, Status
+from knarr.cri_runtime.pod.reports import apply
+from knarr.cri_runtime.pod.state import Container
 
 RUNNING = {"state": "running", "pid": 7, "started_at": 2}
 EXITED = {"state": "exited", "exit_code": 0, "started_at": 2, "finished_at": 3}

@@ -6,17 +6,24 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.cgroups.base import CgroupError
-from cri_runtime.images.oci.manifest import ImageConfig
-from cri_runtime.pod import capabilities, extensions, files, lifecycle, signals, spec
-from cri_runtime.pod.errors import InvalidConfig, WrongState
-from cri_runtime.pod.execs import RESPONSE_MAX, truncate_output
-from cri_runtime.pod.extensions import ExecOptions
-from cri_runtime.pod.records import ContainerRecord, SandboxRecord, Status, decode_container, decode_sandbox, encode
-from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
-from cri_runtime.pod.validate import validate_container, validate_sandbox
+from knarr.cri_runtime.cgroups.base import CgroupError
+from knarr.cri_runtime.images.oci.manifest import ImageConfig
+from knarr.cri_runtime.pod import capabilities, extensions, files, lifecycle, signals, spec
+from knarr.cri_runtime.pod.errors import InvalidConfig, WrongState
+from knarr.cri_runtime.pod.execs import RESPONSE_MAX, truncate_output
+from knarr.cri_runtime.pod.extensions import ExecOptions
+from knarr.cri_runtime.pod.records import (
+    ContainerRecord,
+    SandboxRecord,
+    Status,
+    decode_container,
+    decode_sandbox,
+    encode,
+)
+from knarr.cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
+from knarr.cri_runtime.pod.validate import validate_container, validate_sandbox
 from knarr.linux import resolver
-from protos.cri import runtime_pb2 as cri
+from knarr.protos.cri import runtime_pb2 as cri
 
 # --- states
 
@@ -417,7 +424,7 @@ def test_a_pod_without_dns_config_gets_nameservers_that_it_can_reach(monkeypatch
 
 
 def test_a_label_that_selinux_would_enforce_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cri_runtime.pod.validate.SELINUX_MODE", str(tmp_path / "enforce"))
+    monkeypatch.setattr("knarr.cri_runtime.pod.validate.SELINUX_MODE", str(tmp_path / "enforce"))
     config = cri.ContainerConfig(metadata={"name": "c"}, image={"image": "i"})
     config.linux.security_context.selinux_options.level = "s0:c1"
     validate_container(config)

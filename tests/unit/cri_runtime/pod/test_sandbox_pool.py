@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.network.errors import AddressesExhausted
-from cri_runtime.pod import sandbox_pool
-from cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX, SandboxPool, kind_of
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.network.errors import AddressesExhausted
+from knarr.cri_runtime.pod import sandbox_pool
+from knarr.cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX, SandboxPool, kind_of
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 def pod(pid: Any = cri.POD, **fields: Any) -> cri.PodSandboxConfig:

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from cri_runtime.pod.errors import SupervisorExited
-from cri_runtime.pod.shim_client import Connection, Zygote
-from cri_runtime.shim import messages
+from knarr.cri_runtime.pod.errors import SupervisorExited
+from knarr.cri_runtime.pod.shim_client import Connection, Zygote
+from knarr.cri_runtime.shim import messages
 
 
 @pytest.fixture

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from cri_runtime.pod import layer_usage as module
-from cri_runtime.pod.layer_usage import LayerUsage
-from cri_runtime.pod.records import ContainerRecord
-from cri_runtime.pod.state import Container
-from cri_runtime.pod.stats import Stats
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.pod import layer_usage as module
+from knarr.cri_runtime.pod.layer_usage import LayerUsage
+from knarr.cri_runtime.pod.records import ContainerRecord
+from knarr.cri_runtime.pod.state import Container
+from knarr.cri_runtime.pod.stats import Stats
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 class Node:

@@ -12,18 +12,18 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.linux.sockets import bind_unix
-from cri_runtime.network.types import Attachment
-from cri_runtime.pod import shim_client
-from cri_runtime.pod.containers import Containers
-from cri_runtime.pod.records import ContainerRecord, Records, SandboxRecord, Status
-from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.shim_client import Connection, Supervisor
-from cri_runtime.pod.state import Container, RuntimeState, Sandbox
-from cri_runtime.shim import messages
-from cri_runtime.shim.pod_setup import name_of
-from cri_runtime.shim.supervisor import SOCKET
-from protos.cri import runtime_pb2 as cri
+from knarr.cri_runtime.linux.sockets import bind_unix
+from knarr.cri_runtime.network.types import Attachment
+from knarr.cri_runtime.pod import shim_client
+from knarr.cri_runtime.pod.containers import Containers
+from knarr.cri_runtime.pod.records import ContainerRecord, Records, SandboxRecord, Status
+from knarr.cri_runtime.pod.sandboxes import Sandboxes
+from knarr.cri_runtime.pod.shim_client import Connection, Supervisor
+from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
+from knarr.cri_runtime.shim import messages
+from knarr.cri_runtime.shim.pod_setup import name_of
+from knarr.cri_runtime.shim.supervisor import SOCKET
+from knarr.protos.cri import runtime_pb2 as cri
 
 POD = "a" * 64
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.users import User, UserRequest, resolve
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.users import User, UserRequest, resolve
 
 ROOT = User(0, 0, (0,), "/")
 

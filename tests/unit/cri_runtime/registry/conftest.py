@@ -6,7 +6,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.digest import Digest
 
 OCI = "application/vnd.oci.image.manifest.v1+json"
 

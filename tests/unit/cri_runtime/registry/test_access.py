@@ -12,14 +12,14 @@ from typing import Any
 import aiohttp
 import pytest
 
-from cri_runtime.images.client.hosts import Registries, Settings
-from cri_runtime.images.client.remote import Session
-from cri_runtime.images.oci.manifest import ImageConfig, Platform
-from cri_runtime.images.storage.store import ImageStore
-from cri_runtime.images.transfer.pull import Puller
-from cri_runtime.images.transfer.push import Pusher
-from cri_runtime.registry.serve import CertificateError, Options, running
-from cri_runtime.registry.users import UsersFileError, crypt, load_users
+from knarr.cri_runtime.images.client.hosts import Registries, Settings
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.oci.manifest import ImageConfig, Platform
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.registry.serve import CertificateError, Options, running
+from knarr.cri_runtime.registry.users import UsersFileError, crypt, load_users
 
 
 def users_file(tmp_path: Path) -> Path:

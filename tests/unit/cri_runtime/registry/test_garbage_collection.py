@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.registry.garbage_collection import Collector, Policy
-from cri_runtime.registry.repositories import Repositories
-from cri_runtime.registry.serve import Options, open_registry
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.registry.garbage_collection import Collector, Policy
+from knarr.cri_runtime.registry.repositories import Repositories
+from knarr.cri_runtime.registry.serve import Options, open_registry
 
 
 class RunningRegistry:

@@ -12,10 +12,10 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.client.hosts import Auth, load_registries
-from cri_runtime.images.content.blobs import BlobWriter
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.registry.serve import Options, running, upstream
+from knarr.cri_runtime.images.client.hosts import Auth, load_registries
+from knarr.cri_runtime.images.content.blobs import BlobWriter
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.registry.serve import Options, running, upstream
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

@@ -11,9 +11,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from cri_runtime.images.oci.digest import Digest
-from cri_runtime.registry.repositories import Repositories
-from cri_runtime.registry.serve import ListenError, running, split_address
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.registry.repositories import Repositories
+from knarr.cri_runtime.registry.serve import ListenError, running, split_address
 
 OCI = "application/vnd.oci.image.manifest.v1+json"
 INDEX = "application/vnd.oci.image.index.v1+json"

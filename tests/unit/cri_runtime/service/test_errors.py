@@ -2,10 +2,10 @@
 
 import grpc
 
-from cri_runtime.pod.errors import SupervisorExited
-from cri_runtime.pod.records import SandboxRecord
-from cri_runtime.pod.state import Sandbox
-from cri_runtime.service.errors import code_of
+from knarr.cri_runtime.pod.errors import SupervisorExited
+from knarr.cri_runtime.pod.records import SandboxRecord
+from knarr.cri_runtime.pod.state import Sandbox
+from knarr.cri_runtime.service.errors import code_of
 
 
 def test_a_call_to_a_pod_that_has_just_died_may_be_retried() -> None:

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from support.waiting import run_ready_tasks
 
-from cri_runtime.service.progress import Offer, stream_progress
-from protos.knarr import images_pb2 as pb
+from knarr.cri_runtime.service.progress import Offer, stream_progress
+from knarr.protos.knarr import images_pb2 as pb
 
 
 class SlowClient:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cri_runtime.service.views import with_full_name
-from protos.cri.runtime_pb2 import ImageSpec
+from knarr.cri_runtime.service.views import with_full_name
+from knarr.protos.cri.runtime_pb2 import ImageSpec
 
 ID = "sha256:" + "5" * 64
 

@@ -5,8 +5,8 @@ import socket
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.shim.container import Container
-from cri_runtime.shim.loop import Loop
+from knarr.cri_runtime.shim.container import Container
+from knarr.cri_runtime.shim.loop import Loop
 
 
 def test_kill_tolerates_a_cgroup_that_was_already_removed(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.linux import bpf
+from knarr.cri_runtime.linux import bpf
 from tests.unit.cri_runtime.shim.specs import specification
 
 pytestmark = pytest.mark.root
@@ -21,7 +21,7 @@ CHOWN, KILL = 1 << 0, 1 << 5
 
 SUPERVISOR = """
 import json, os, sys
-from cri_runtime.shim import init, reaper
+from knarr.cri_runtime.shim import init, reaper
 
 spec, is_kept, report, change = json.load(sys.stdin)
 exec(change)

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.shim.logs import CONTENT_MAX, Framer, LogFile, timestamp
+from knarr.cri_runtime.shim.logs import CONTENT_MAX, Framer, LogFile, timestamp
 
 STAMP = b"2026-01-02T03:04:05.000000006Z"
 

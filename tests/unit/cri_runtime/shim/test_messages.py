@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.shim import messages
+from knarr.cri_runtime.shim import messages
 
 
 @pytest.fixture

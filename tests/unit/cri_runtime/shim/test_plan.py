@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from cri_runtime.linux.namespace import unshare
-from cri_runtime.shim import pause, volumes
+from knarr.cri_runtime.linux.namespace import unshare
+from knarr.cri_runtime.shim import pause, volumes
 from knarr.linux.constants import (
     CLONE_NEWNS,
     MS_PRIVATE,

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from cri_runtime.linux.calls import REPORT_FD
-from cri_runtime.linux.namespace import unshare
-from cri_runtime.pod.shim_client import Zygote
-from cri_runtime.shim import spawn
-from cri_runtime.shim.failures import Failure
+from knarr.cri_runtime.linux.calls import REPORT_FD
+from knarr.cri_runtime.linux.namespace import unshare
+from knarr.cri_runtime.pod.shim_client import Zygote
+from knarr.cri_runtime.shim import spawn
+from knarr.cri_runtime.shim.failures import Failure
 from knarr.linux.constants import CLONE_NEWNS
 from tests.support.forked import in_child
 from tests.unit.cri_runtime.shim.specs import specification

@@ -11,12 +11,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from cri_runtime.pod import shim_client
-from cri_runtime.shim import messages
-from cri_runtime.shim.execs import Exec
-from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.spawn import HostNamespaces, status_socket
-from cri_runtime.shim.supervisor import Supervisor
+from knarr.cri_runtime.pod import shim_client
+from knarr.cri_runtime.shim import messages
+from knarr.cri_runtime.shim.execs import Exec
+from knarr.cri_runtime.shim.loop import Loop
+from knarr.cri_runtime.shim.spawn import HostNamespaces, status_socket
+from knarr.cri_runtime.shim.supervisor import Supervisor
 from tests.unit.cri_runtime.shim.specs import specification
 
 FIRST, OTHER = 1 << 30, 1 << 31

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.service.streams.spdy_channels import EARLY_BYTES_MAX, accept_channels
+from knarr.cri_runtime.service.streams.spdy_channels import EARLY_BYTES_MAX, accept_channels
 from knarr.streams.spdy.codec import (
     Data,
     GoAway,

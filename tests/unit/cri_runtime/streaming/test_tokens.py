@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from cri_runtime.service.streaming import Tokens
-from cri_runtime.service.streams.upgrade import Forward
+from knarr.cri_runtime.service.streaming import Tokens
+from knarr.cri_runtime.service.streams.upgrade import Forward
 
 
 async def _nowhere(port: int) -> Any:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.compose.loader import Options, load
 
 
 @pytest.fixture

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ctl.lib.errors import CtlError
-from ctl.projects.engine.conditions import COMPLETED, RUNNING_OR_HEALTHY, Wait
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.engine.conditions import COMPLETED, RUNNING_OR_HEALTHY, Wait
 
 RUNNING = {"Status": "running", "StartedAt": "first", "ExitCode": 0}
 

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from control.api.serialization import yaml_io
-from control.api.serialization.documents import from_yaml_documents
-from control.kubelet.decisions.env import expand, probe_command
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.convert import Conversion, validation_errors
+from knarr.control.api.serialization import yaml_io
+from knarr.control.api.serialization.documents import from_yaml_documents
+from knarr.control.kubelet.decisions.env import expand, probe_command
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.convert import Conversion, validation_errors
 
 SHOP = """
 services:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ctl.lib.errors import CtlError
-from ctl.projects.engine.engine_requests import HASH, container_body
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.engine.engine_requests import HASH, container_body
 
 
 @pytest.fixture

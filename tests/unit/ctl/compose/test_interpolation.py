@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.projects.compose.interpolation import interpolate, parse_env_file
+from knarr.ctl.projects.compose.interpolation import interpolate, parse_env_file
 
 VARIABLES = {"SET": "x", "EMPTY": ""}
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError
 
 APP = "services: {app: {image: a}}\n"
 MANY = ", ".join(f"V{n}: x" for n in range(2000))

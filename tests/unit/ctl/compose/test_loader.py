@@ -2,8 +2,8 @@
 
 import pytest
 
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.loader import Options, load
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.loader import Options, load
 
 
 def app(fields):

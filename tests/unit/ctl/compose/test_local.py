@@ -5,18 +5,18 @@ from pathlib import Path
 
 import pytest
 
-from control.api.serialization.documents import from_json
-from ctl.client.urls.model import Url, scheme_of
-from ctl.client.urls.targets import service_targets
-from ctl.dev import continuity
-from ctl.dev.ports import HostPort, withdraw
-from ctl.dev.start_order import find_waiting, has_failed, meets_condition
-from ctl.projects.compose.convert import Conversion, validation_errors
-from ctl.projects.compose.fidelity import differences_on_pods
-from ctl.projects.compose.local import LocalConversion
-from ctl.projects.compose.supported_keys import DEV, UP, parse_table
+from knarr.control.api.serialization.documents import from_json
+from knarr.ctl.client.urls.model import Url, scheme_of
+from knarr.ctl.client.urls.targets import service_targets
+from knarr.ctl.dev import continuity
+from knarr.ctl.dev.ports import HostPort, withdraw
+from knarr.ctl.dev.start_order import find_waiting, has_failed, meets_condition
+from knarr.ctl.projects.compose.convert import Conversion, validation_errors
+from knarr.ctl.projects.compose.fidelity import differences_on_pods
+from knarr.ctl.projects.compose.local import LocalConversion
+from knarr.ctl.projects.compose.supported_keys import DEV, UP, parse_table
 from knarr.linux.architecture import architecture
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 
 def host_ports(objects):

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from ctl.client.docker.engine import Client
-from ctl.projects.compose.labels import PROJECT
-from ctl.projects.engine.logs import Logs
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.projects.compose.labels import PROJECT
+from knarr.ctl.projects.engine.logs import Logs
 
 
 class Engine(Client):

@@ -5,7 +5,7 @@ from typing import get_args, get_origin, get_type_hints, is_typeddict
 
 import pytest
 
-from ctl.projects.compose import model, schema
+from knarr.ctl.projects.compose import model, schema
 
 APPLIED_BY_LOADER = {"extends", "env_file", "label_file"}
 

@@ -13,16 +13,16 @@ from pathlib import Path
 
 import pytest
 
-from ctl.client.docker.engine import Client
-from ctl.compose import up_command
-from ctl.lib.errors import CtlError
-from ctl.projects.compose import build, convert, supported_keys
-from ctl.projects.compose.project import RESOURCES, replicas_of
-from ctl.projects.compose.schema import FILE
-from ctl.projects.engine import images, up
-from ctl.projects.engine.containers import run_hooks
-from ctl.projects.engine.engine_requests import HASH, container_body
-from ctl.projects.engine.resources import SETTINGS_HASH
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.compose import up_command
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose import build, convert, supported_keys
+from knarr.ctl.projects.compose.project import RESOURCES, replicas_of
+from knarr.ctl.projects.compose.schema import FILE
+from knarr.ctl.projects.engine import images, up
+from knarr.ctl.projects.engine.containers import run_hooks
+from knarr.ctl.projects.engine.engine_requests import HASH, container_body
+from knarr.ctl.projects.engine.resources import SETTINGS_HASH
 
 EVERY_KEY = Path(__file__).with_name("every_key.yaml").read_text()
 READ_WHILE_RUNNING = {
@@ -110,7 +110,9 @@ def keys_without_effect(project, table, result_of):
 
 
 def test_every_key_that_up_lists_changes_its_requests(every_key, tmp_path, monkeypatch):
-    monkeypatch.setattr("ctl.projects.engine.containers.execute", lambda engine, *request: engine.sent.append(request))
+    monkeypatch.setattr(
+        "knarr.ctl.projects.engine.containers.execute", lambda engine, *request: engine.sent.append(request)
+    )
     linked = type("Container", (), {"name": "db-1"})
     monkeypatch.setattr(up.Up, "_containers", lambda steps, name: [linked])
     unused = keys_without_effect(every_key, supported_keys.UP, lambda project: requests_of(project, tmp_path))

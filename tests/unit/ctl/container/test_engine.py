@@ -4,9 +4,9 @@ import socket
 
 import pytest
 
-from ctl.client.docker.engine import Client, Response
-from ctl.client.docker.errors import DaemonError
-from ctl.lib.errors import CtlError
+from knarr.ctl.client.docker.engine import Client, Response
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.lib.errors import CtlError
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 

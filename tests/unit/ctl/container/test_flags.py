@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from ctl.client.context import Context
-from ctl.client.docker import flags
-from ctl.client.docker.config import config_of
-from ctl.container.group import container
-from ctl.lib.errors import CtlError, report
-from ctl.lib.parsing.parser import UsageError, read
-from ctl.main import run
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.docker import flags
+from knarr.ctl.client.docker.config import config_of
+from knarr.ctl.container.group import container
+from knarr.ctl.lib.errors import CtlError, report
+from knarr.ctl.lib.parsing.parser import UsageError, read
+from knarr.ctl.main import run
 
 
 def fields(line: str) -> dict[str, Any]:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lib.parsing.cli import Group
-from ctl.main import ROOT
+from knarr.ctl.lib.parsing.cli import Group
+from knarr.ctl.main import ROOT
 
 PAGE = Path(__file__).parents[4] / "docs/guides/from-docker.md"
 

@@ -4,15 +4,15 @@ from typing import Any
 
 import pytest
 
-from ctl.client.docker.container_rows import name_of, ports_text
-from ctl.client.docker.errors import DaemonError
-from ctl.client.docker.streams import code_of_failed_start
-from ctl.container.copy import destination, split
-from ctl.container.logs import event_text
-from ctl.container.stats import usage_row
-from ctl.lib.errors import CtlError
-from ctl.lib.printing import go_template, zero_values
-from ctl.lib.printing.docker_format import table
+from knarr.ctl.client.docker.container_rows import name_of, ports_text
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.streams import code_of_failed_start
+from knarr.ctl.container.copy import destination, split
+from knarr.ctl.container.logs import event_text
+from knarr.ctl.container.stats import usage_row
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.printing import go_template, zero_values
+from knarr.ctl.lib.printing.docker_format import table
 from knarr.formats.text import reason
 
 DOCUMENT = {

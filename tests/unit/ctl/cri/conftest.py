@@ -17,8 +17,8 @@ from support import preloaded
 from support.reservations import NetworkNumber
 from support.waiting import until
 
-from ctl.lib.errors import report
-from ctl.main import run
+from knarr.ctl.lib.errors import report
+from knarr.ctl.main import run
 
 FIXTURE = Path(__file__).parents[3] / "contract/cri/containerd_fixture.py"
 
@@ -62,7 +62,7 @@ def knarr(directory: Path, cidr: str) -> Iterator[str]:
     """Run a private cri_runtime, and remove its pods, bridge and nftables table afterwards."""
     bridge, address = f"kr{os.getpid() % 100000}", f"unix://{directory}/c.sock"
     path_flags = [f"--root={directory}/root", f"--state={directory}/state", f"--listen={address}"]
-    command = [sys.executable, "-m", "cri_runtime", *path_flags, f"--bridge={bridge}", f"--pod-cidr={cidr}"]
+    command = [sys.executable, "-m", "knarr.cri_runtime", *path_flags, f"--bridge={bridge}", f"--pod-cidr={cidr}"]
     with (directory / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log)
     fixture = load_fixture()
@@ -78,14 +78,14 @@ def knarr(directory: Path, cidr: str) -> Iterator[str]:
 def load_images(directory: Path, address: str, containerd_module: Any) -> None:
     archive = directory / "images.tar"
     containerd_module.write_archive(archive, containerd_module.layer_of(containerd_module.PROGRAMS))
-    command = [sys.executable, "-m", "ctl", "--runtime-endpoint", address, "image", "load", "-i", str(archive)]
+    command = [sys.executable, "-m", "knarr.ctl", "--runtime-endpoint", address, "image", "load", "-i", str(archive)]
     subprocess.run(command, check=True, capture_output=True)
 
 
 @pytest.fixture(scope="session")
 def argv(endpoint: str) -> list[str]:
     """The arguments that every command starts with."""
-    return [sys.executable, "-m", "ctl", "--runtime-endpoint", endpoint, "cri"]
+    return [sys.executable, "-m", "knarr.ctl", "--runtime-endpoint", endpoint, "cri"]
 
 
 STREAMS = ("exec", "attach", "logs", "port-forward", "events")

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from ctl.cri.commands import cri
-from ctl.cri.extensions import Branch, draw
-from ctl.cri.image_filter import filter_images
-from ctl.lib.errors import CtlError
+from knarr.ctl.cri.commands import cri
+from knarr.ctl.cri.extensions import Branch, draw
+from knarr.ctl.cri.image_filter import filter_images
+from knarr.ctl.lib.errors import CtlError
 
 Ctl = Callable[..., Any]
 

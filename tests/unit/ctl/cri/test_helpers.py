@@ -11,17 +11,17 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.service.streaming import StreamingServer
-from cri_runtime.shim.logs import LogFile
-from ctl.cri import config
-from ctl.cri.logs import print_lines
-from ctl.cri.streams import parse_port
-from ctl.lib.console.stream_client import StreamTLS, forward_connection
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.durations import parse_since
-from ctl.lib.printing import formatting
 from knarr.containers.crilog import Formatter, parse, stamp_ns, tail_offset
 from knarr.containers.logreader import LogReader, numbered_files
+from knarr.cri_runtime.service.streaming import StreamingServer
+from knarr.cri_runtime.shim.logs import LogFile
+from knarr.ctl.cri import config
+from knarr.ctl.cri.logs import print_lines
+from knarr.ctl.cri.streams import parse_port
+from knarr.ctl.lib.console.stream_client import StreamTLS, forward_connection
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.durations import parse_since
+from knarr.ctl.lib.printing import formatting
 from knarr.streams import status
 
 
@@ -80,7 +80,7 @@ def test_configs_are_read_in_either_spelling(tmp_path: Path, capsys: pytest.Capt
 
 
 def test_a_stop_signal_has_crictls_name(tmp_path: Path) -> None:
-    from protos.cri import runtime_pb2
+    from knarr.protos.cri import runtime_pb2
 
     path = tmp_path / "c.yaml"
     path.write_text("metadata: {name: c}\nimage: {image: i}\nstop_signal: SIGUSR1\n")
@@ -302,7 +302,7 @@ async def test_a_port_is_forwarded_both_ways_until_the_pod_closes_it() -> None:
 
 
 def test_a_missing_runtime_is_reported_with_a_remedy(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "ctl", "--runtime-endpoint", f"unix://{tmp_path}/no.sock", "cri", "ps"]
+    command = [sys.executable, "-m", "knarr.ctl", "--runtime-endpoint", f"unix://{tmp_path}/no.sock", "cri", "ps"]
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 1
     assert result.stderr.startswith(f"error: cannot connect to a container runtime at unix://{tmp_path}/no.sock")

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ctl.client.context import Context
-from ctl.cri.group import settings_of
-from ctl.cri.settings import Settings, read, update_yaml, write
-from ctl.lib.errors import CtlError
-from ctl.lib.parsing.parser import read as read_words
-from ctl.main import ROOT
-from ctl.main import run as main_run
+from knarr.ctl.client.context import Context
+from knarr.ctl.cri.group import settings_of
+from knarr.ctl.cri.settings import Settings, read, update_yaml, write
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.parser import read as read_words
+from knarr.ctl.main import ROOT
+from knarr.ctl.main import run as main_run
 
 CONFIG_TEXT = """# which runtime
 runtime-endpoint: unix:///run/one.sock # the usual one
@@ -34,7 +34,7 @@ def effective_settings(context: Context, *args: str) -> Settings:
 def no_variables(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for name in ("CRI_CONFIG_FILE", "CONTAINER_RUNTIME_ENDPOINT", "IMAGE_SERVICE_ENDPOINT"):
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr("ctl.cri.group.DEFAULT_PATH", tmp_path / "default.yaml")
+    monkeypatch.setattr("knarr.ctl.cri.group.DEFAULT_PATH", tmp_path / "default.yaml")
 
 
 def test_comments_are_preserved_when_the_file_is_updated(tmp_path: Path) -> None:

@@ -7,21 +7,21 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from control.api.kinds import KNOWN
-from control.api.serialization.documents import from_json
-from control.client import errors
-from ctl.dev.application import Selection, load_application
-from ctl.dev.command import _exclusive
-from ctl.dev.objects import Objects
-from ctl.dev.report import Reporter, exposed_objects
-from ctl.dev.workloads import PROJECT, Version, prepare
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.build_order import in_build_order, sharing_build, with_dependents
-from ctl.projects.watch.files import Index
-from ctl.projects.watch.rules import reload_rules
-from protos.k8s.apps_v1_pb2 import Deployment
-from protos.k8s.core_v1_pb2 import Pod
-from protos.knarr.insight_pb2 import WhyResponse
+from knarr.control.api.kinds import KNOWN
+from knarr.control.api.serialization.documents import from_json
+from knarr.control.client import errors
+from knarr.ctl.dev.application import Selection, load_application
+from knarr.ctl.dev.command import _exclusive
+from knarr.ctl.dev.objects import Objects
+from knarr.ctl.dev.report import Reporter, exposed_objects
+from knarr.ctl.dev.workloads import PROJECT, Version, prepare
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.build_order import in_build_order, sharing_build, with_dependents
+from knarr.ctl.projects.watch.files import Index
+from knarr.ctl.projects.watch.rules import reload_rules
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.knarr.insight_pb2 import WhyResponse
 
 
 def manifest(kind, name, version="v1", **fields):
@@ -253,7 +253,7 @@ async def test_an_operators_sample_waits_for_its_webhook(operator, monkeypatch):
                 raise self.failure
             return await super().create(obj)
 
-    monkeypatch.setattr("ctl.dev.objects.RETRY_S", 0)
+    monkeypatch.setattr("knarr.ctl.dev.objects.RETRY_S", 0)
     assert [*operator.services_by_image] == ["controller"]
     assert [workload.key.name for workload in prepare(operator.documents, "p", operator.service_of, {})] == ["manager"]
     assert not [*exposed_objects(operator.documents)]

@@ -2,11 +2,11 @@
 
 import pytest
 
-from ctl.dev.claims import deletes_claims, was_created_by, with_marked_claims
-from ctl.dev.origin import ORIGIN
-from ctl.dev.workloads import PROJECT
-from protos.k8s.apps_v1_pb2 import StatefulSet
-from protos.k8s.core_v1_pb2 import PersistentVolumeClaim
+from knarr.ctl.dev.claims import deletes_claims, was_created_by, with_marked_claims
+from knarr.ctl.dev.origin import ORIGIN
+from knarr.ctl.dev.workloads import PROJECT
+from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 
 def stateful_set(**template_metadata):

@@ -7,8 +7,8 @@ import sys
 import pytest
 from support.dev_plans import deployed, plan_of, pod, write
 
-from ctl.dev.choice import Selection, choose_files
-from ctl.lib.errors import CtlError
+from knarr.ctl.dev.choice import Selection, choose_files
+from knarr.ctl.lib.errors import CtlError
 
 COMPOSE = "services: {web: {image: web, ports: ['8080:80']}}"
 OVERRIDE = "services: {web: {ports: !reset []}}"
@@ -142,7 +142,7 @@ def test_a_dry_run_needs_no_cluster_and_changes_nothing(tmp_path):
     )
     before = {*tmp_path.rglob("*")}
     environment = os.environ | {"KNARR_STATE_DIR": str(tmp_path / "state"), "HOME": str(tmp_path)}
-    command = [sys.executable, "-m", "ctl", "dev", "--dry-run"]
+    command = [sys.executable, "-m", "knarr.ctl", "dev", "--dry-run"]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     for text in ("a:dev from Dockerfile in .", "Pod a in default: a:dev", "Issuer own", "before render: touch ran"):
         assert text in result.stdout

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from ctl.client.context import Context
-from ctl.dev.existing import find_engine
-from ctl.dev.origin import Origin
-from ctl.lib.errors import CtlError
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev.existing import find_engine
+from knarr.ctl.dev.origin import Origin
+from knarr.ctl.lib.errors import CtlError
 
 
 @pytest.mark.parametrize("kind", ["containers", "volumes", "networks"])

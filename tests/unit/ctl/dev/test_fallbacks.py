@@ -7,18 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from ctl.client.context import Context
-from ctl.dev.application import Selection, load_application
-from ctl.lib.errors import CtlError
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, write_settings
-from ctl.projects.build.base_images import _download
-from ctl.projects.build.named_contexts import is_image
-from ctl.projects.compose.loader import Options, load
-from ctl.projects.compose.progress import warn
-from ctl.projects.watch.files import EVERYTHING, Index
-from ctl.projects.watch.images import Images
-from ctl.projects.watch.rules import Rule
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev.application import Selection, load_application
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.projects.build.base_images import _download
+from knarr.ctl.projects.build.named_contexts import is_image
+from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.watch.files import EVERYTHING, Index
+from knarr.ctl.projects.watch.images import Images
+from knarr.ctl.projects.watch.rules import Rule
 
 COMPOSE = "services: {web: {image: web}}"
 MANIFEST = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}"

@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from ctl.dev.report import Reporter
-from ctl.dev.start_order import has_failed
-from ctl.dev.workloads import prepare
-from protos.k8s.batch_v1_pb2 import Job
-from protos.k8s.core_v1_pb2 import Pod
+from knarr.ctl.dev.report import Reporter
+from knarr.ctl.dev.start_order import has_failed
+from knarr.ctl.dev.workloads import prepare
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 READY = Pod(status={"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]})
 

@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from control.insight.docker_subject import Container
-from ctl.dev.engine.report import Reporter, state_of
-from ctl.dev.placement import Presence, choose_placement
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.loader import Options, load
-from ctl.projects.watch.dependencies import awaited_build
+from knarr.control.insight.docker_subject import Container
+from knarr.ctl.dev.engine.report import Reporter, state_of
+from knarr.ctl.dev.placement import Presence, choose_placement
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.watch.dependencies import awaited_build
 
 FAITHFUL, UNFAITHFUL = "web: {image: a}", "web: {image: a, user: app}"
 

@@ -7,11 +7,11 @@ import pytest
 import yaml
 from support.dev_plans import deployed, plan_of, pod, write
 
-from ctl.dev.application import load_application
-from ctl.dev.choice import Selection
-from ctl.dev.skaffold.sync import is_used, sync_targets
-from ctl.lib.errors import CtlError
-from ctl.projects.build.inputs import read_inputs
+from knarr.ctl.dev.application import load_application
+from knarr.ctl.dev.choice import Selection
+from knarr.ctl.dev.skaffold.sync import is_used, sync_targets
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.build.inputs import read_inputs
 
 HEAD = "apiVersion: skaffold/v4beta11\nkind: Config\n"
 PODS = {f"{name}.yaml": pod(name) for name in "abc"}

@@ -4,12 +4,12 @@ import json
 
 import pytest
 
-from ctl.dev.application import Selection, load_application
-from ctl.dev.selection import select_services
-from ctl.dev.status import ServiceStatus, summary_lines, with_builds
-from ctl.lib.errors import CtlError
-from ctl.projects.watch.builder import Build
-from ctl.projects.watch.loop import Delay
+from knarr.ctl.dev.application import Selection, load_application
+from knarr.ctl.dev.selection import select_services
+from knarr.ctl.dev.status import ServiceStatus, summary_lines, with_builds
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.watch.builder import Build
+from knarr.ctl.projects.watch.loop import Delay
 
 READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready", ["app"])]
 

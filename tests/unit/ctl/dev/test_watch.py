@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from ctl.lib.errors import CtlError
-from ctl.projects.compose.loader import Options, load
-from ctl.projects.watch import builder, loop
-from ctl.projects.watch.files import EVERYTHING, Index, Watcher
-from ctl.projects.watch.overlay import Overlay, archive, copied, removal_commands
-from ctl.projects.watch.rules import Rule, reload_rules, rules_of
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.watch import builder, loop
+from knarr.ctl.projects.watch.files import EVERYTHING, Index, Watcher
+from knarr.ctl.projects.watch.overlay import Overlay, archive, copied, removal_commands
+from knarr.ctl.projects.watch.rules import Rule, reload_rules, rules_of
 
 SYNC = "services: {web: {build: ., develop: {watch: [{path: src, action: sync, target: /app}]}}}"
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.config import settings as housekeeping
-from ctl.local.doctor import (
+from knarr.control.kubelet.config import settings as housekeeping
+from knarr.ctl.local.doctor import (
     cgroups,
     clock,
     cluster,
@@ -25,8 +25,8 @@ from ctl.local.doctor import (
     other_tools,
     report,
 )
-from ctl.local.doctor.checks import CHECKS, QUICK
-from ctl.local.doctor.facts import (
+from knarr.ctl.local.doctor.checks import CHECKS, QUICK
+from knarr.ctl.local.doctor.facts import (
     Certificate,
     Cgroups,
     Disk,
@@ -37,12 +37,12 @@ from ctl.local.doctor.facts import (
     parse_config,
     parse_mounts,
 )
-from ctl.local.doctor.facts.host_platform import CONTAINER, PI, WSL
-from ctl.local.doctor.finding import Check, Finding, Level, ok, run_checks
-from ctl.local.host.port_conflicts import Conflict, forwarding_conflict
-from ctl.local.state.errors import AddressTaken, LocalClusterError
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
+from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, PI, WSL
+from knarr.ctl.local.doctor.finding import Check, Finding, Level, ok, run_checks
+from knarr.ctl.local.host.port_conflicts import Conflict, forwarding_conflict
+from knarr.ctl.local.state.errors import AddressTaken, LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
 from knarr.linux.firewall.plan import Obstacle
 from knarr.linux.resolver import PodResolvConf, for_pods
 

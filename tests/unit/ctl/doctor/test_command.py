@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from ctl.admin.doctor import warn
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import PORTS, Settings, write_settings
+from knarr.ctl.admin.doctor import warn
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import PORTS, Settings, write_settings
 
 CTL = Path(sys.executable).with_name("ctl")
 

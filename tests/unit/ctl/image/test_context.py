@@ -8,13 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from cri_runtime.build.context.ignore import Ignore
-from cri_runtime.build.context.packing import tar_directory
-from ctl.lib.console.progress import Transfer
-from ctl.lib.errors import CtlError
-from ctl.projects.build.commands import _build_arg, _build_args
-from ctl.projects.build.context import read_dockerfile, read_ignore
 from knarr.containers.image_names import familiar
+from knarr.cri_runtime.build.context.ignore import Ignore
+from knarr.cri_runtime.build.context.packing import tar_directory
+from knarr.ctl.lib.console.progress import Transfer
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.build.commands import _build_arg, _build_args
+from knarr.ctl.projects.build.context import read_dockerfile, read_ignore
 from knarr.linux.trees import remove_tree
 
 

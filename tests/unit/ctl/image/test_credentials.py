@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from support.pipes import pipe_with
 
-from ctl.client.images.credentials import Login, all_logins, find_login
-from ctl.client.images.docker_config import with_proxies
-from ctl.image.credential_store import remove_login, store_login
-from ctl.lib.errors import CtlError
+from knarr.ctl.client.images.credentials import Login, all_logins, find_login
+from knarr.ctl.client.images.docker_config import with_proxies
+from knarr.ctl.image.credential_store import remove_login, store_login
+from knarr.ctl.lib.errors import CtlError
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lib.errors import CtlError
-from ctl.projects.build.commands import read_agent, read_secret
-from ctl.projects.build.output import Output, parse_output, write_layout, write_stream
-from protos.knarr.images_pb2 import Chunk
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.build.commands import read_agent, read_secret
+from knarr.ctl.projects.build.output import Output, parse_output, write_layout, write_stream
+from knarr.protos.knarr.images_pb2 import Chunk
 
 
 @pytest.mark.parametrize(

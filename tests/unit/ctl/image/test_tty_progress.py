@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from ctl.lib.console.progress import Steps, build_display
-from ctl.lib.console.tty_progress import LiveSteps
-from protos.knarr.images_pb2 import Progress
+from knarr.ctl.lib.console.progress import Steps, build_display
+from knarr.ctl.lib.console.tty_progress import LiveSteps
+from knarr.protos.knarr.images_pb2 import Progress
 
 BUILD = [
     Progress(id="1/3", status="running", text="FROM base"),

@@ -13,11 +13,11 @@ from threading import Thread
 
 import pytest
 
-from control.api.codec import yaml_documents
-from ctl.lib.errors import CtlError
-from ctl.lib.kustomize.build import build
-from ctl.lib.kustomize.resource import KustomizeError
-from ctl.main import run
+from knarr.control.api.codec import yaml_documents
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.kustomize.build import build
+from knarr.ctl.lib.kustomize.resource import KustomizeError
+from knarr.ctl.main import run
 from tests.unit.ctl.kustomize.cases import CASES
 
 KUBECTL = Path(sys.executable).with_name("kubectl")

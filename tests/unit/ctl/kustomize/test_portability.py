@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lib.kustomize.build import build
-from ctl.lib.kustomize.portability import Difference
+from knarr.ctl.lib.kustomize.build import build
+from knarr.ctl.lib.kustomize.portability import Difference
 
 KUBECTL = Path(sys.executable).with_name("kubectl")
 SERVICE = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n"

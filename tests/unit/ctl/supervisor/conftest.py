@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 from support.fake_components import SETTINGS, kill
 
-from ctl.local.host import processes, supervisor_client
-from ctl.local.host.converge import prepare
-from ctl.local.state import reservations
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.host.converge import prepare
+from knarr.ctl.local.state import reservations
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
 
 
 @pytest.fixture

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from ctl.local.host.processes import command_line
-from ctl.local.host.supervisor_client import MODULES, fork_server, loads_itself, part_of
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, Probe, components
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
-from ctl.supervisor.fork_client import ForkServer
-from ctl.supervisor.spec import ComponentSpec
+from knarr.ctl.local.host.processes import command_line
+from knarr.ctl.local.host.supervisor_client import MODULES, fork_server, loads_itself, part_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, Probe, components
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.supervisor.fork_client import ForkServer
+from knarr.ctl.supervisor.spec import ComponentSpec
 
 PROGRAM = """\
 import gc, os, signal, sys, shared

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ctl.supervisor import logs
+from knarr.ctl.supervisor import logs
 
 WRITE = """
 import os, sys, time

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.host.supervisor_client import part_of
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import components
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
-from ctl.supervisor.policy import backoff_s, effective_wait_s, failures_after, is_hung, slowness
-from ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
+from knarr.ctl.local.host.supervisor_client import part_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import components
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.supervisor.policy import backoff_s, effective_wait_s, failures_after, is_hung, slowness
+from knarr.ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
 
 
 def test_the_backoff_doubles_up_to_five_minutes() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.admin.status import restart_cells, stopped_status
+from knarr.ctl.admin.status import restart_cells, stopped_status
 
 
 @pytest.mark.parametrize(

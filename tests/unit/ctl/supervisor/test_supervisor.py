@@ -14,15 +14,15 @@ from support.fake_components import SETTINGS, kill, server
 from support.reservations import free_port
 from support.waiting import until
 
-from ctl.admin import service
-from ctl.local.host import processes, supervisor_client
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, Probe
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings
-from ctl.supervisor import children
-from ctl.supervisor.loop import Child, Supervisor
-from ctl.supervisor.spec import ComponentSpec
+from knarr.ctl.admin import service
+from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, Probe
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.supervisor import children
+from knarr.ctl.supervisor.loop import Child, Supervisor
+from knarr.ctl.supervisor.spec import ComponentSpec
 
 
 @pytest.fixture
@@ -209,7 +209,7 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
     """Runs the supervisor with shorter timeouts."""
     supervisor_client.stop(layout)
     launcher = (
-        "import sys; from ctl.supervisor import loop, policy, probe; "
+        "import sys; from knarr.ctl.supervisor import loop, policy, probe; "
         "loop.PROBE_INTERVAL_S = probe.CHECK_INTERVAL_S = 0.2; policy.LIVENESS_TIMEOUT_S = 1; loop.main(*sys.argv[1:])"
     )
     with subprocess.Popen([sys.executable, "-c", launcher, layout.run, layout.log("supervisor")]) as program:
@@ -225,7 +225,7 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
 
 
 def test_a_hung_component_may_exit_before_it_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0)
+    monkeypatch.setattr("knarr.ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     ended = subprocess.Popen(["sleep", "60"])
     child = Child(ComponentSpec(supervisor_client.part_of(sleeper("a"), Layout(tmp_path), {})))
@@ -242,8 +242,8 @@ def test_a_hung_component_may_exit_before_it_is_killed(tmp_path: Path, monkeypat
 def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0.5)
-    monkeypatch.setattr("ctl.supervisor.probe.CHECK_INTERVAL_S", 9.0)
+    monkeypatch.setattr("knarr.ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("knarr.ctl.supervisor.probe.CHECK_INTERVAL_S", 9.0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     loop.slowness = 100.0
     programs = {"busy": "while True: pass", "held": "input()", "idle": "input()"}
@@ -260,7 +260,7 @@ def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
         until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "the process to use CPU time")
         until(lambda: not children.activity(started["idle"].pid)[1], "the process to sleep")
         now = time.monotonic()
-        monkeypatch.setattr("ctl.supervisor.probe.time", SimpleNamespace(monotonic=lambda: now))
+        monkeypatch.setattr("knarr.ctl.supervisor.probe.time", SimpleNamespace(monotonic=lambda: now))
         loop.send_probes(now)
         now += 0.6
         loop.check_probes(now)
@@ -275,7 +275,7 @@ def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
 ROTATION = """
 import os, select, sys
 from pathlib import Path
-from ctl.supervisor import loop
+from knarr.ctl.supervisor import loop
 
 gate = Path(sys.argv[1], "gate")
 os.mkfifo(gate)
@@ -301,7 +301,7 @@ def test_log_rotation_does_not_block_the_supervisor(tmp_path: Path) -> None:
 
 def test_the_logs_of_components_are_rotated(layout: Layout) -> None:
     supervisor_client.stop(layout)
-    launcher = "import sys; from ctl.supervisor import loop; loop.LOGS_INTERVAL_S = 0.1; loop.main(*sys.argv[1:])"
+    launcher = "import sys; from knarr.ctl.supervisor import loop; loop.LOGS_INTERVAL_S = 0.1; loop.main(*sys.argv[1:])"
     with subprocess.Popen([sys.executable, "-c", launcher, layout.run, layout.log("supervisor")]) as program:
         script = "import time\nfor number in range(3000):\n  print('x' * 99, flush=True)\ntime.sleep(60)"
         small = replace(SETTINGS, log_bytes_max=100_000, log_files=2)

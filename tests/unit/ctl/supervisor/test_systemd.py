@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.host import systemd
-from ctl.local.host.supervisor_client import supervisor
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
+from knarr.ctl.local.host import systemd
+from knarr.ctl.local.host.supervisor_client import supervisor
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 
 ODD = '/tmp/a dir/o\'dd $HOME 100%n "x"'
 
@@ -40,7 +40,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path, state_dir: str) -> None:
 
 def test_paths_are_quoted_for_systemd() -> None:
     text = systemd.unit_text(Layout(Path(ODD)), ["/bin/python"])
-    assert r'''ctl.local.service stop "/tmp/a dir/o'dd $$HOME 100%%n \"x\""''' in text
+    assert r'''knarr.ctl.local.service stop "/tmp/a dir/o'dd $$HOME 100%%n \"x\""''' in text
 
 
 def test_a_cluster_whose_directory_is_gone_is_not_started() -> None:

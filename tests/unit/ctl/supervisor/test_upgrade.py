@@ -13,12 +13,12 @@ from support.fake_components import SETTINGS, kill, server
 from support.reservations import free_port
 from support.waiting import until_async
 
-from ctl.local.host import processes, restart, supervisor_client
-from ctl.local.host.converge import missing
-from ctl.local.state.cluster import LocalCluster
-from ctl.local.state.components import Component, components
-from ctl.local.state.errors import LocalClusterError
-from ctl.local.state.layout import Layout
+from knarr.ctl.local.host import processes, restart, supervisor_client
+from knarr.ctl.local.host.converge import missing
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component, components
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
 
 SLEEP = "import time; time.sleep(60)"
 
@@ -112,7 +112,7 @@ def test_components_are_superseded_by_code_that_is_newer_or_elsewhere(
 @contextmanager
 def fake_forwarder(report: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run a process with the arguments of a port forwarder."""
-    argv = [sys.executable, "-c", "print(flush=True); input()", "-m", "ctl.outside", "1", report]
+    argv = [sys.executable, "-c", "print(flush=True); input()", "-m", "knarr.ctl.outside", "1", report]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         try:
             assert child.stdout.readline()

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lib.console.terminal import WindowSize, raw_terminal, read_input, window_size, window_sizes, write_all
+from knarr.ctl.lib.console.terminal import WindowSize, raw_terminal, read_input, window_size, window_sizes, write_all
 
 
 @pytest.fixture
@@ -42,9 +42,8 @@ def test_raw_mode_is_undone_even_after_a_failure(terminal: tuple[int, int]) -> N
 def test_raw_mode_is_undone_when_the_program_is_terminated(terminal: tuple[int, int]) -> None:
     _, program = terminal
     before = termios.tcgetattr(program)
-    text = (
-        "import signal; from ctl.lib.console.terminal import *\nwith raw_terminal(0): print(flush=True), signal.pause()"
-    )
+    text = "import signal; from knarr.ctl.lib.console.terminal import *\n"
+    text += "with raw_terminal(0): print(flush=True), signal.pause()"
     with subprocess.Popen([sys.executable, "-c", text], stdin=program, stdout=subprocess.PIPE) as running:
         assert running.stdout is not None and running.stdout.readline()
         assert termios.tcgetattr(program) != before

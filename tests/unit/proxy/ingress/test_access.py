@@ -12,13 +12,13 @@ from aiohttp.test_utils import RawTestServer
 from support.http_proxies import ingress, ingress_plan
 from yarl import URL
 
-from control.api.admission.warnings import warnings_of
-from control.api.kinds import by_name
-from control.api.networking import ingress_annotations
-from protos.k8s.core_v1_pb2 import Secret
-from proxy.ingress import passwords
-from proxy.ingress.client import ClientConnection
-from proxy.ingress.state import Listener, ServerState
+from knarr.control.api.admission.warnings import warnings_of
+from knarr.control.api.kinds import by_name
+from knarr.control.api.networking import ingress_annotations
+from knarr.protos.k8s.core_v1_pb2 import Secret
+from knarr.proxy.ingress import passwords
+from knarr.proxy.ingress.client import ClientConnection
+from knarr.proxy.ingress.state import Listener, ServerState
 
 HASHES = [
     "$apr1$abcd1234$3pXHI0bijMAuO3UU4f.E./",

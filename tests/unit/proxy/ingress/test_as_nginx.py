@@ -13,11 +13,11 @@ from support.http_proxies import get_http1, get_http2, ingress, ingress_plan, kn
 from support.reservations import free_port
 from support.routing import http_plan, route
 
-from control.api.networking.ingress_annotations import ignored_annotations
-from proxy.ingress.filters import Redirect
-from proxy.ingress.headers import RequestHeaders, header
-from proxy.ingress.messages import Request
-from proxy.ingress.state import Listener
+from knarr.control.api.networking.ingress_annotations import ignored_annotations
+from knarr.proxy.ingress.filters import Redirect
+from knarr.proxy.ingress.headers import RequestHeaders, header
+from knarr.proxy.ingress.messages import Request
+from knarr.proxy.ingress.state import Listener
 
 HEADERS = b"Host: a.test\r\nConnection: close\r\n"
 REQUESTS = [

@@ -2,7 +2,7 @@
 
 import pytest
 
-from proxy.ingress.certificates import Certificates
+from knarr.proxy.ingress.certificates import Certificates
 
 
 def test_an_unusable_certificate_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:

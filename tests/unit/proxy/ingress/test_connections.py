@@ -14,8 +14,8 @@ import pytest
 from support.routing import http_plan, route
 from support.waiting import run_ready_tasks, until_async, until_stalled
 
-from proxy.ingress.client import ClientConnection
-from proxy.ingress.state import Listener, ServerState
+from knarr.proxy.ingress.client import ClientConnection
+from knarr.proxy.ingress.state import Listener, ServerState
 
 Respond = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

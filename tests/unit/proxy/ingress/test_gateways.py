@@ -22,11 +22,11 @@ from support.reservations import free_port
 from support.routing import certificate
 from support.waiting import until_async
 
-from proxy.ingress.headers import RequestHeaders, header
-from proxy.ingress.messages import Request
-from proxy.ingress.routes import Router
-from proxy.ingress.server import serve
-from proxy.ingress.state import ServerState
+from knarr.proxy.ingress.headers import RequestHeaders, header
+from knarr.proxy.ingress.messages import Request
+from knarr.proxy.ingress.routes import Router
+from knarr.proxy.ingress.server import serve
+from knarr.proxy.ingress.state import ServerState
 
 
 def to(name: str, *matches: Any, **rule: Any) -> Any:

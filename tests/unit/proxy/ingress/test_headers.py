@@ -8,7 +8,7 @@ from httptools import HttpParserError, HttpRequestParser, HttpResponseParser
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from proxy.ingress.headers import RequestHeaders, ResponseHeaders, extract_block
+from knarr.proxy.ingress.headers import RequestHeaders, ResponseHeaders, extract_block
 
 LINES = st.tuples(
     st.sampled_from([b"Host", b"CONTENT-LENGTH", b"Connection", b"Cookie", b"x_y"]),

@@ -15,8 +15,8 @@ from support.reservations import free_port
 from support.routing import http_plan
 from support.waiting import until_async, until_stalled
 
+from knarr.proxy.ingress.server import serve
 from knarr.rpc.http2 import frames
-from proxy.ingress.server import serve
 
 
 class Echo(grpc.GenericRpcHandler):

@@ -27,8 +27,8 @@ from support.http_proxies import (
 from support.routing import http_plan, route
 from support.waiting import until_async
 
-from protos.k8s.core_v1_pb2 import Secret
-from proxy.ingress import paths
+from knarr.protos.k8s.core_v1_pb2 import Secret
+from knarr.proxy.ingress import paths
 
 CLIENTS = pytest.mark.parametrize("get", [get_http1, get_http2])
 SLASHES = [b"/"] * 12 + [b"//", b"%2F", b"%2f", b"\\", b"%5c", b"%252F"]

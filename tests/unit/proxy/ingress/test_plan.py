@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from control.api.codec import from_json
-from control.api.networking.ingress import CONTROLLER
-from proxy.ingress.headers import RequestHeaders, header
-from proxy.ingress.ingresses import add_ingresses
-from proxy.ingress.messages import LocalResponse, Request
-from proxy.ingress.plan import Planner
-from proxy.ingress.routes import Router
-from proxy.ingress.state import Listener
+from knarr.control.api.codec import from_json
+from knarr.control.api.networking.ingress import CONTROLLER
+from knarr.proxy.ingress.headers import RequestHeaders, header
+from knarr.proxy.ingress.ingresses import add_ingresses
+from knarr.proxy.ingress.messages import LocalResponse, Request
+from knarr.proxy.ingress.plan import Planner
+from knarr.proxy.ingress.routes import Router
+from knarr.proxy.ingress.state import Listener
 
 
 def plan(ingresses: Any, classes: Any, secrets: Any, directory: Any) -> Any:

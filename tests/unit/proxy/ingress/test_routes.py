@@ -5,10 +5,10 @@ from urllib.parse import unquote
 import pytest
 from support.routing import route
 
-from control.api.networking.hostnames import patterns_of
-from proxy.ingress.filters import modify_path
-from proxy.ingress.messages import Request
-from proxy.ingress.routes import Router
+from knarr.control.api.networking.hostnames import patterns_of
+from knarr.proxy.ingress.filters import modify_path
+from knarr.proxy.ingress.messages import Request
+from knarr.proxy.ingress.routes import Router
 
 
 def is_routed(path_type: str, path: str, requested: str) -> bool:

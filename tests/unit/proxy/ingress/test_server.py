@@ -17,7 +17,7 @@ from support.routing import certificate, http_plan, route
 from support.waiting import until_async, until_stalled
 from yarl import URL
 
-from proxy.ingress.server import serve
+from knarr.proxy.ingress.server import serve
 
 SendPlan = Callable[..., Awaitable[None]]
 REDIRECT_TO_TLS = {"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 308}}

@@ -9,8 +9,8 @@ from support.reservations import free_port
 from support.routing import http_plan
 from support.waiting import until_async
 
-from proxy.ingress.workers import Workers
-from proxy.userspace.worker_pool import CpuMonitor
+from knarr.proxy.ingress.workers import Workers
+from knarr.proxy.userspace.worker_pool import CpuMonitor
 
 
 async def backend_of(port: int) -> bytes:

@@ -5,8 +5,8 @@ from ipaddress import ip_address, ip_network
 import hypothesis.strategies as st
 from hypothesis import given, settings
 
-from control.api.codec import from_json
-from control.api.networking.isolation import isolate
+from knarr.control.api.codec import from_json
+from knarr.control.api.networking.isolation import isolate
 from knarr.network import ranges
 
 NAMESPACE_LABELS = {"a": {"team": "x"}, "b": {"team": "y"}}

@@ -2,11 +2,11 @@
 
 import pytest
 
-from control.api.networking.isolation import Isolation, Opening
+from knarr.control.api.networking.isolation import Isolation, Opening
 from knarr.linux.conntrack import Connection
 from knarr.network import ranges
-from proxy.policy.packetfilter import is_forbidden
-from proxy.policy.ruleset import ANY, Closed
+from knarr.proxy.policy.packetfilter import is_forbidden
+from knarr.proxy.policy.ruleset import ANY, Closed
 
 CLIENT, NODE, ELSEWHERE = "10.244.0.2", "192.0.2.1", "198.51.100.1"
 

@@ -7,17 +7,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftstore.errors import InvariantBroken
-from raftstore.raft import node as node_module
-from raftstore.raft.confchange import Change, ChangeType, ConfChange, Transition, bootstrap
-from raftstore.raft.core import Config
-from raftstore.raft.errors import ConfChangeRefused, ProposalDropped
-from raftstore.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
-from raftstore.raft.message import MsgApp, MsgAppResp, MsgHeartbeat, MsgProp
-from raftstore.raft.node import Node, Role
-from raftstore.raft.progress import Inflights, Progress, ProgressState
-from raftstore.raft.quorum import JointQuorum, Vote, committed_index
-from raftstore.raft.types import ConfState, Entry, EntryKind, HardState
+from knarr.raftstore.errors import InvariantBroken
+from knarr.raftstore.raft import node as node_module
+from knarr.raftstore.raft.confchange import Change, ChangeType, ConfChange, Transition, bootstrap
+from knarr.raftstore.raft.core import Config
+from knarr.raftstore.raft.errors import ConfChangeRefused, ProposalDropped
+from knarr.raftstore.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
+from knarr.raftstore.raft.message import MsgApp, MsgAppResp, MsgHeartbeat, MsgProp
+from knarr.raftstore.raft.node import Node, Role
+from knarr.raftstore.raft.progress import Inflights, Progress, ProgressState
+from knarr.raftstore.raft.quorum import JointQuorum, Vote, committed_index
+from knarr.raftstore.raft.types import ConfState, Entry, EntryKind, HardState
 
 
 def entries(*terms: int, first: int = 1) -> list[Entry]:
@@ -344,6 +344,6 @@ PURE = {
 def test_core_imports_only_lower_layers_and_pure_modules(name: str) -> None:
     source = (Path(node_module.__file__).parent / f"{name}.py").read_text()
     imports = {node.module for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ImportFrom)}
-    allowed = {f"raftstore.raft.{left}" for left in ORDER[: ORDER.index(name)]} | {"raftstore.errors"}
+    allowed = {f"knarr.raftstore.raft.{left}" for left in ORDER[: ORDER.index(name)]} | {"knarr.raftstore.errors"}
     assert imports <= allowed | PURE
     assert not [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Import)]

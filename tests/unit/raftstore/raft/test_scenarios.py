@@ -29,13 +29,13 @@ from pathlib import Path
 
 import pytest
 
-from raftstore.errors import EtcdError, InvariantBroken
-from raftstore.raft.confchange import Change, ChangeType, ConfChange, Transition, bootstrap
-from raftstore.raft.core import Config, ReadOption
-from raftstore.raft.log import RaftLog
-from raftstore.raft.message import Message, MsgSnap
-from raftstore.raft.node import Node, Ready
-from raftstore.raft.types import ConfState, Entry, EntryKind, HardState, Snapshot
+from knarr.raftstore.errors import EtcdError, InvariantBroken
+from knarr.raftstore.raft.confchange import Change, ChangeType, ConfChange, Transition, bootstrap
+from knarr.raftstore.raft.core import Config, ReadOption
+from knarr.raftstore.raft.log import RaftLog
+from knarr.raftstore.raft.message import Message, MsgSnap
+from knarr.raftstore.raft.node import Node, Ready
+from knarr.raftstore.raft.types import ConfState, Entry, EntryKind, HardState, Snapshot
 
 SCENARIOS = Path(__file__).parent / "scenarios"
 

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftstore.errors import InvariantBroken, NoLeader
-from raftstore.raft.log import RaftLog
-from raftstore.raft.node import Config, Node, Role
-from raftstore.raft.quorum import Vote, committed_index, count_votes, majority
-from raftstore.raft.types import Entry, HardState
+from knarr.raftstore.errors import InvariantBroken, NoLeader
+from knarr.raftstore.raft.log import RaftLog
+from knarr.raftstore.raft.node import Config, Node, Role
+from knarr.raftstore.raft.quorum import Vote, committed_index, count_votes, majority
+from knarr.raftstore.raft.types import Entry, HardState
 
 
 def single_node(log: RaftLog | None = None, state: HardState | None = None) -> Node:

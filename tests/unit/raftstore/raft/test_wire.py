@@ -2,10 +2,10 @@
 
 import pytest
 
-from protos.knarr import raft_pb2 as pb
-from raftstore.raft import message as m
-from raftstore.raft import wire
-from raftstore.raft.types import ConfState, Entry, EntryKind, Snapshot
+from knarr.protos.knarr import raft_pb2 as pb
+from knarr.raftstore.raft import message as m
+from knarr.raftstore.raft import wire
+from knarr.raftstore.raft.types import ConfState, Entry, EntryKind, Snapshot
 
 CONF = ConfState(frozenset({1, 2**64 - 1}), frozenset({4}), frozenset({1, 3}), frozenset({3}), True)
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from support.reservations import free_port
 
-from raftstore.replicated.config import Configuration
-from raftstore.replicated.cryptors import DummyCryptor
-from raftstore.replicated.replica import Replica
+from knarr.raftstore.replicated.config import Configuration
+from knarr.raftstore.replicated.cryptors import DummyCryptor
+from knarr.raftstore.replicated.replica import Replica
 
 
 def free_addresses(count: int) -> list[str]:

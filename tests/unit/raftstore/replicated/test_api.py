@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-import raftstore.replicated as raftos
-from raftstore.replicated import registry
+import knarr.raftstore.replicated as raftos
+from knarr.raftstore.replicated import registry
 
 pytestmark = pytest.mark.timeout(60)
 

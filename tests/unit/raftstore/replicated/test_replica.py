@@ -6,14 +6,14 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
-from raftstore.errors import StorageError
-from raftstore.raft.message import MsgSnap
-from raftstore.raft.types import Snapshot
-from raftstore.replicated import replica as module
-from raftstore.replicated.config import Configuration
-from raftstore.replicated.errors import Misconfigured, NotALeaderException, NotRegistered, OutcomeUnknown
-from raftstore.replicated.replica import Replica
-from raftstore.replicated.state_machine import Command, encode
+from knarr.raftstore.errors import StorageError
+from knarr.raftstore.raft.message import MsgSnap
+from knarr.raftstore.raft.types import Snapshot
+from knarr.raftstore.replicated import replica as module
+from knarr.raftstore.replicated.config import Configuration
+from knarr.raftstore.replicated.errors import Misconfigured, NotALeaderException, NotRegistered, OutcomeUnknown
+from knarr.raftstore.replicated.replica import Replica
+from knarr.raftstore.replicated.state_machine import Command, encode
 
 pytestmark = pytest.mark.timeout(60)
 

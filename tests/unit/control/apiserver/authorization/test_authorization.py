@@ -18,13 +18,13 @@ import yaml
 from google.protobuf.message_factory import GetMessageClass
 from support.reservations import free_port
 
-from control.api.kinds import SERVED, by_kind
-from control.api.security import nodecertificates
-from control.apiserver.rest import gateway, insight, paths
-from control.apiserver.rpc.decorators import SERVICE
+from knarr.control.api.kinds import SERVED, by_kind
+from knarr.control.api.security import nodecertificates
+from knarr.control.apiserver.rest import gateway, insight, paths
+from knarr.control.apiserver.rpc.decorators import SERVICE
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import cluster_pb2
 from knarr.rpc.serving import open_channel
-from protos.k8s import core_v1_pb2 as core
-from protos.knarr import cluster_pb2
 
 pytestmark = pytest.mark.slow
 

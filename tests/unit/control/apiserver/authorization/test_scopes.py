@@ -1,8 +1,8 @@
 """A permission does not extend to other resources, verbs or namespaces."""
 
-from protos.k8s.authorization_v1_pb2 import SubjectAccessReview
-from protos.k8s.networking_v1_pb2 import NetworkPolicy
-from protos.k8s.rbac_v1_pb2 import Role, RoleBinding
+from knarr.protos.k8s.authorization_v1_pb2 import SubjectAccessReview
+from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
+from knarr.protos.k8s.rbac_v1_pb2 import Role, RoleBinding
 
 NODE = {"user": "system:node:n1", "groups": ["system:nodes"]}
 

@@ -26,7 +26,7 @@ import aiohttp
 import pytest
 import yaml
 
-from control.api.patching.patch import merge
+from knarr.control.api.patching.patch import merge
 
 HERE = Path(__file__).parent
 TOPICS = ("managed_fields", "ratcheting")

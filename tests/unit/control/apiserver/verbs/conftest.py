@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from control.client import Client
-from control.client.http.login import Login
+from knarr.control.client import Client
+from knarr.control.client.http.login import Login
 
 
 @pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.long), "raftstore", "HTTP"])

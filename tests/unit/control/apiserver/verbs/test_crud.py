@@ -6,15 +6,15 @@ from typing import Any
 import pytest
 from support.minimal_objects import config_map, controller, pod
 
-from control.api import meta
-from control.api.codec import from_json
-from control.apiserver.objects import event_leases
-from control.client import Client, errors
-from protos.k8s import apps_v1_pb2 as apps
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
-from protos.knarr import cluster_pb2 as pb
-from raftstore.client import Client as Etcd
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json
+from knarr.control.apiserver.objects import event_leases
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
+from knarr.protos.knarr import cluster_pb2 as pb
+from knarr.raftstore.client import Client as Etcd
 
 
 async def test_a_created_pod_is_read_back_with_identity_and_defaults(client: Client) -> None:

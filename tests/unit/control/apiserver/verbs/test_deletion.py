@@ -6,14 +6,14 @@ import contextlib
 import pytest
 from support.minimal_objects import config_map, pod
 
-from control.api import meta
-from control.api.codec import from_json, to_json
-from control.api.kinds import by_name
-from control.apiserver.objects.deletion import plan_deletion
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from protos.k8s import policy_v1_pb2 as policy
-from protos.knarr import cluster_pb2 as pb
+from knarr.control.api import meta
+from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.kinds import by_name
+from knarr.control.apiserver.objects.deletion import plan_deletion
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s import policy_v1_pb2 as policy
+from knarr.protos.knarr import cluster_pb2 as pb
 
 
 async def test_a_running_pod_is_marked_then_removed_by_its_kubelet(client: Client) -> None:

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from control.api.fieldmanager import managedfields
-from control.api.formats import times
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.api.fieldmanager import managedfields
+from knarr.control.api.formats import times
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def managers(obj: Any) -> set[tuple[str, str]]:

@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 from support.minimal_objects import controller, pod
 
-from control.client import Client, errors
-from protos.k8s import core_v1_pb2 as core
-from raftstore.client import Client as Etcd
+from knarr.control.client import Client, errors
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.raftstore.client import Client as Etcd
 
 
 async def test_spec_and_status_are_updated_separately_and_generation_tracks_the_spec(client: Client) -> None:

@@ -7,15 +7,15 @@ from typing import Any
 import grpc
 import pytest
 
-from control.kubelet.config.settings import EvictionPolicy, ImagePolicy
-from control.kubelet.config.thresholds import parse_thresholds
-from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.decisions.eviction.pressure import Level
-from control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
-from control.kubelet.housekeeping.evictor import Evictor
-from control.kubelet.housekeeping.image_gc import ImageCollector
-from control.kubelet.worker import PodWorker
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.config.settings import EvictionPolicy, ImagePolicy
+from knarr.control.kubelet.config.thresholds import parse_thresholds
+from knarr.control.kubelet.cri.runtime import RuntimeCallError
+from knarr.control.kubelet.decisions.eviction.pressure import Level
+from knarr.control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
+from knarr.control.kubelet.housekeeping.evictor import Evictor
+from knarr.control.kubelet.housekeeping.image_gc import ImageCollector
+from knarr.control.kubelet.worker import PodWorker
+from knarr.protos.cri import runtime_pb2 as cri
 
 Make = Callable[..., Any]
 FULL = PodUsage({"main": ContainerUsage(memory_bytes=1 << 30, layer=Space(1 << 30))})

@@ -2,10 +2,10 @@
 
 import pytest
 
-from control.kubelet.config.settings import ImagePolicy
-from control.kubelet.decisions.eviction.pressure import Level
-from control.kubelet.housekeeping.image_gc import ImageCollector
-from protos.cri import runtime_pb2 as cri
+from knarr.control.kubelet.config.settings import ImagePolicy
+from knarr.control.kubelet.decisions.eviction.pressure import Level
+from knarr.control.kubelet.housekeeping.image_gc import ImageCollector
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 class Node:

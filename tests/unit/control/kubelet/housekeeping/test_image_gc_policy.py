@@ -1,8 +1,8 @@
 """Image garbage collection: which images are removed, and how much space is freed."""
 
-from control.kubelet.config.settings import ImagePolicy
-from control.kubelet.decisions.eviction.pressure import Level
-from control.kubelet.housekeeping.image_gc_policy import (
+from knarr.control.kubelet.config.settings import ImagePolicy
+from knarr.control.kubelet.decisions.eviction.pressure import Level
+from knarr.control.kubelet.housekeeping.image_gc_policy import (
     Record,
     StoredImage,
     candidates,

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any
 
-from control.kubelet.config.settings import EvictionPolicy, settings_of
-from control.kubelet.decisions.eviction.pressure import Evaluation, Level, State, evaluate
+from knarr.control.kubelet.config.settings import EvictionPolicy, settings_of
+from knarr.control.kubelet.decisions.eviction.pressure import Evaluation, Level, State, evaluate
 
 GI = 1 << 30
 

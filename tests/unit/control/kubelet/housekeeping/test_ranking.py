@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from control.api.codec import from_json
-from control.kubelet.config.thresholds import Threshold, parse_thresholds
-from control.kubelet.decisions.eviction.pressure import Level
-from control.kubelet.decisions.eviction.ranking import (
+from knarr.control.api.codec import from_json
+from knarr.control.kubelet.config.thresholds import Threshold, parse_thresholds
+from knarr.control.kubelet.decisions.eviction.pressure import Level
+from knarr.control.kubelet.decisions.eviction.ranking import (
     Disks,
     eviction_message,
     exceeded_limit,
@@ -13,8 +13,8 @@ from control.kubelet.decisions.eviction.ranking import (
     pressure_rejection,
     rank,
 )
-from control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
-from protos.k8s import core_v1_pb2 as core
+from knarr.control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
+from knarr.protos.k8s import core_v1_pb2 as core
 
 MI = 1 << 20
 

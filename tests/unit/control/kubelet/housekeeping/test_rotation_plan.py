@@ -1,6 +1,6 @@
 """Listing rotated log files and planning a rotation."""
 
-from control.kubelet.logs.rotation_plan import plan_rotation, rotated_files
+from knarr.control.kubelet.logs.rotation_plan import plan_rotation, rotated_files
 
 NOW = 1_767_225_600.0  # 2026-01-01T00:00:00Z
 

@@ -5,10 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from control.kubelet.config.settings import add_housekeeping_flags, parse_configuration, read_settings, settings_of
-from control.kubelet.config.thresholds import SettingError
-from control.kubelet.decisions.eviction.pressure import Level
-from control.kubelet.housekeeping.image_gc_policy import target_free_bytes
+from knarr.control.kubelet.config.settings import (
+    add_housekeeping_flags,
+    parse_configuration,
+    read_settings,
+    settings_of,
+)
+from knarr.control.kubelet.config.thresholds import SettingError
+from knarr.control.kubelet.decisions.eviction.pressure import Level
+from knarr.control.kubelet.housekeeping.image_gc_policy import target_free_bytes
 
 HEAD = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n"
 

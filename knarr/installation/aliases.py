@@ -1,0 +1,109 @@
+"""The top-level names of knarr's packages, such as ``control`` for ``knarr.control``, where nothing else has them.
+
+knarr's own code never uses these names. A program that does reaches a stand-in package at the end of ``sys.path``,
+which calls :func:`resolve`. docs/internals/packages.md explains the design.
+"""
+# ruff: noqa: PTH118, PTH120 -- pathlib takes long to load
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import find_spec, module_from_spec, spec_from_file_location
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from types import CodeType, ModuleType
+
+PACKAGES = ("protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
+"""The packages below ``knarr`` that also have a top-level name, and a top-level directory in the repository."""
+DIRECTORY = os.path.dirname(os.path.dirname(__file__))
+"""The directory of the package ``knarr``."""
+
+
+def full_name(module: str) -> str:
+    """``knarr.proxy.worker`` for ``proxy.worker``, as an older version runs it. Other names are unchanged. Pure."""
+    return f"knarr.{module}" if module.partition(".")[0] in PACKAGES else module
+
+
+def resolve(name: str) -> None:
+    """Replace the stand-in that is being imported: by another module of that name, or else by knarr's package."""
+    stand_in = sys.modules.pop(name)
+    other = _find_other(name, os.path.dirname(stand_in.__path__[0]))
+    if other is None or not _has_code(other):
+        sys.meta_path.insert(0, _Submodules(name))
+    spec = other or _own_spec(name)
+    sys.modules[name] = module_from_spec(spec)
+    if other is not None and other.loader is not None:
+        other.loader.exec_module(sys.modules[name])
+
+
+def _find_other(name: str, stand_ins: str) -> ModuleSpec | None:
+    """What Python would import if the directory ``stand_ins`` were not on its path."""
+    own = {os.path.realpath(stand_ins), os.path.dirname(os.path.realpath(os.path.join(DIRECTORY, name)))}
+    path = [entry for entry in sys.path if isinstance(entry, str) and os.path.realpath(entry) not in own]
+    for finder in sys.meta_path:
+        if finder is PathFinder:
+            spec = PathFinder.find_spec(name, path)
+        else:
+            spec = finder.find_spec(name, None) if hasattr(finder, "find_spec") else None
+        # An import hook, such as that of pytest, searches all of sys.path and can return the stand-in again.
+        if spec is not None and not _is_package_in(spec, own):
+            return spec
+    return None
+
+
+def _is_package_in(spec: ModuleSpec, directories: set[str]) -> bool:
+    return spec.origin is not None and os.path.dirname(os.path.dirname(os.path.realpath(spec.origin))) in directories
+
+
+def _has_code(spec: ModuleSpec) -> bool:
+    """False for a directory that only has the name: one with a proxy's configuration, or with leftover bytecode."""
+    if spec.origin is not None or spec.submodule_search_locations is None:
+        return True
+    for location in spec.submodule_search_locations:
+        for _, _, files in os.walk(location):
+            if any(file.endswith((".py", ".so")) for file in files):
+                return True
+    return False
+
+
+def _own_spec(name: str) -> ModuleSpec:
+    """The package's own directory, so that its data files are found. Its ``__init__.py`` defines nothing."""
+    spec = spec_from_file_location(name, os.path.realpath(os.path.join(DIRECTORY, name, "__init__.py")))
+    assert spec is not None
+    return spec
+
+
+class _Submodules:
+    """Imports ``control.client`` as the very module ``knarr.control.client``, so that no class exists twice."""
+
+    def __init__(self, package: str) -> None:
+        self._prefix = f"{package}."
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if not name.startswith(self._prefix):
+            return None
+        if (real := find_spec(full_name(name))) is None:
+            return None
+        spec = ModuleSpec(name, self, origin=real.origin)  # type: ignore[arg-type]  # importlib.abc takes long to load
+        spec.submodule_search_locations = real.submodule_search_locations
+        return spec
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(full_name(module.__name__))
+
+    def get_code(self, name: str) -> CodeType:
+        """For ``python -m``."""
+        from importlib.machinery import SourceFileLoader
+
+        real = find_spec(full_name(name))
+        assert real is not None and isinstance(real.loader, SourceFileLoader)
+        code = real.loader.get_code(real.name)
+        assert code is not None
+        return code

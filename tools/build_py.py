@@ -1,0 +1,86 @@
+"""The build step of setuptools: it generates the code of the .proto files, and puts all packages below ``knarr``.
+
+docs/internals/packages.md describes the resulting layout. pyproject.toml names :class:`BuildPy`.
+"""
+
+import shutil
+import sys
+from pathlib import Path
+
+from setuptools.command.build_py import build_py
+
+ROOT = Path(__file__).resolve().parents[1]
+sys.path.insert(0, str(ROOT))  # setuptools loads this file alone, before the package is installed
+
+import knarr  # noqa: E402
+from knarr.installation.aliases import PACKAGES  # noqa: E402
+
+SUFFIXES = (".py", ".pyi", ".proto", ".tsv", ".sh")
+"""The files of a package that are installed, besides those in a directory ``static``."""
+STAND_INS = "knarr/top_level_names"
+PATH_FILE = "zz_knarr.pth"
+"""Python reads these files in alphabetical order, and the stand-ins must come after the paths of other projects."""
+STAND_IN = '''\
+"""Stands for knarr.{name}, unless another module has this name."""
+
+from knarr.installation.aliases import resolve
+
+resolve(__name__)
+'''
+
+
+class BuildPy(build_py):
+    """For a wheel, it copies the packages into ``knarr``. For an editable install, it links them there."""
+
+    def run(self) -> None:
+        generate_protos()
+        shutil.rmtree(self.build_lib, ignore_errors=True)  # Otherwise stale modules of an earlier build are installed.
+        super().run()
+        if self.editable_mode:
+            link_packages(ROOT)
+            return
+        site = Path(self.build_lib)
+        for name in PACKAGES:
+            copy_package(name, site)
+            write_stand_in(name, site)
+        (site / PATH_FILE).write_text(f"{STAND_INS}\n")
+        caches = shutil.ignore_patterns("__pycache__", ".*_cache", ".venv")
+        shutil.copytree(ROOT / "examples", site / "knarr" / "ctl" / "examples", ignore=caches)
+
+
+def generate_protos() -> None:
+    knarr.__path__.append(str(ROOT))  # knarr/protos does not exist yet
+    from knarr.protos.generate import generate
+
+    generate(ROOT)
+
+
+def link_packages(checkout: Path) -> None:
+    for name in PACKAGES:
+        link = checkout / "knarr" / name
+        link.unlink(missing_ok=True)
+        link.symlink_to(f"../{name}")
+
+
+def copy_package(name: str, site: Path) -> None:
+    for path in (ROOT / name).rglob("*"):
+        if path.suffix in SUFFIXES or path.parent.name == "static":
+            target = site / "knarr" / path.relative_to(ROOT)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(path, target)
+
+
+def write_stand_in(name: str, site: Path) -> None:
+    """Write the package that has the top-level name. Only type checkers read its stubs, one for each module."""
+    source = site / "knarr" / name
+    stand_in = site / STAND_INS / name
+    for path in source.rglob("*.py"):
+        relative = path.relative_to(source)
+        if relative.stem == "__main__" or relative == Path("__init__.py"):
+            continue
+        module = ".".join(("knarr", name, *relative.with_suffix("").parts)).removesuffix(".__init__")
+        stub = stand_in / relative.with_suffix(".pyi")
+        stub.parent.mkdir(parents=True, exist_ok=True)
+        stub.write_text(f"from {module} import *\n")
+    (stand_in / "__init__.py").write_text(STAND_IN.format(name=name))
+    (stand_in / "py.typed").touch()
