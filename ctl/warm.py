@@ -40,6 +40,7 @@ from knarr.ctl.lib.parsing.parser import read
 from knarr.ctl.main import ROOT, exit_code_of
 from knarr.linux import procfs
 from knarr.linux.compat import pidfd_open
+from knarr.linux.constants import SO_PEERCRED
 from knarr.processes.forks import has_changed, module_mtimes
 
 IDLE_S = 300
@@ -107,7 +108,7 @@ def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
 
 def _run(connection: socket.socket, server: int) -> None:
     """In a fork: run the client's command, or decline by returning early or raising."""
-    client, _, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    client, _, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, SO_PEERCRED, 12))
     status = procfs.status(client)
     if _inherited_state(client, status) != _inherited_state(os.getpid(), procfs.status(os.getpid())):
         return _make_way(server)

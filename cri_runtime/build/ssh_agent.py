@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.linux.constants import O_PATH
 from knarr.linux.privileges import PRIVILEGES
 from knarr.streams.pump import join_unix
 
@@ -37,7 +38,7 @@ async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[in
             tasks.discard(task)
             writer.close()
 
-    fd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    fd = os.open(directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         server = await asyncio.start_unix_server(serve, f"/proc/self/fd/{fd}/{NAME}")  # the real path may be too long
     finally:

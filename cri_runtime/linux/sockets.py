@@ -4,13 +4,15 @@ descriptor."""
 import os
 import socket
 
+from knarr.linux.constants import O_PATH
+
 BACKLOG = 8
 
 
 def bind_unix(directory: str, name: str) -> socket.socket:
     """Listen on the stream socket ``directory/name``, mode 0600. An existing file of that name is replaced. Raises
     OSError."""
-    dirfd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    dirfd = os.open(directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         try:
             os.unlink(name, dir_fd=dirfd)
@@ -27,7 +29,7 @@ def bind_unix(directory: str, name: str) -> socket.socket:
 
 def connect_unix(directory: str, name: str) -> socket.socket:
     """Connect to ``directory/name``. Raises OSError; ConnectionRefusedError if no process is listening."""
-    dirfd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    dirfd = os.open(directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         connection.connect(f"/proc/self/fd/{dirfd}/{name}")

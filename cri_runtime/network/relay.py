@@ -13,9 +13,10 @@ from contextlib import ExitStack, suppress
 from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
+from knarr.linux.constants import IP_PKTINFO, IP_TRANSPARENT, SOL_IP
+
 log = logging.getLogger(__name__)
 
-IP_PKTINFO = 8
 BUFFER_BYTES = 1 << 16
 IDLE_S = 120.0
 """How long a UDP flow may be idle before its socket is closed."""
@@ -55,7 +56,7 @@ class Hop(NamedTuple):
             sock = on_error.enter_context(self.side.open(protocol, self.server[0]))
             if self.source:
                 if not self.source.startswith("127."):  # the namespace does not have this address
-                    sock.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+                    sock.setsockopt(SOL_IP, IP_TRANSPARENT, 1)
                 sock.bind((self.source, 0))
             on_error.pop_all()
         return sock
@@ -86,7 +87,7 @@ class Relay:
                 self._socket.listen(socket.SOMAXCONN)
             else:
                 if self._socket.family == socket.AF_INET:
-                    self._socket.setsockopt(socket.SOL_IP, IP_PKTINFO, 1)
+                    self._socket.setsockopt(SOL_IP, IP_PKTINFO, 1)
                 self._socket.bind(endpoint)
             on_error.pop_all()
         self.endpoint: Endpoint = self._socket.getsockname()[:2]
@@ -178,7 +179,7 @@ class Relay:
         """Send a server's datagram to its client, from the address in ``info``, to which the client had sent."""
         self._flows[client, hop] = self._flows.pop((client, hop))[0], self._loop.time()
         with suppress(OSError):
-            source = [(socket.SOL_IP, IP_PKTINFO, bytes(4) + info[4:])] if info else []
+            source = [(SOL_IP, IP_PKTINFO, bytes(4) + info[4:])] if info else []
             self._socket.sendmsg([remote.recv(BUFFER_BYTES)], source, 0, client)
 
     def _expire_idle(self) -> None:

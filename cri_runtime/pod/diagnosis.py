@@ -20,7 +20,7 @@ from knarr.cri_runtime.pod import file_errors
 from knarr.cri_runtime.pod.users import exists_in_layers, open_in_layers
 from knarr.cri_runtime.shim.init import candidate_paths
 from knarr.cri_runtime.shim.spec import Mount, Spec
-from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
+from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.paths import Held, openat2
 
@@ -63,7 +63,7 @@ def _hidden_names(spec: Spec, mount: Mount) -> list[str]:
     for layer in layers:
         with (
             suppress(OSError),
-            Held(os.open(layer, os.O_PATH | os.O_CLOEXEC)) as root,
+            Held(os.open(layer, O_PATH | os.O_CLOEXEC)) as root,
             Held(_open_beneath(root, target, os.O_RDONLY | os.O_DIRECTORY)) as directory,
             os.scandir(directory) as entries,
         ):
@@ -170,9 +170,9 @@ def _open(spec: Spec, path: str) -> int:
     if "lower" in mount:
         return open_in_layers([Path(layer) for layer in mount["lower"]], f"{mount['sub_path']}/{below}")
     if not below:
-        return os.open(mount["source"], os.O_PATH | os.O_CLOEXEC)
-    with suppress(OSError), Held(os.open(mount["source"], os.O_PATH | os.O_CLOEXEC)) as root:
-        return _open_beneath(root, below, os.O_PATH)
+        return os.open(mount["source"], O_PATH | os.O_CLOEXEC)
+    with suppress(OSError), Held(os.open(mount["source"], O_PATH | os.O_CLOEXEC)) as root:
+        return _open_beneath(root, below, O_PATH)
     return -1
 
 

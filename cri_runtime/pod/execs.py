@@ -29,6 +29,7 @@ from knarr.cri_runtime.pod.users import UserRequest, read_from_layers, resolve
 from knarr.cri_runtime.session import discard
 from knarr.cri_runtime.shim.spawn import set_size
 from knarr.cri_runtime.shim.supervisor import NETNS
+from knarr.linux.constants import F_GETPIPE_SZ
 from knarr.linux.netns import entered, opened
 
 OUTPUT_MAX = 16 << 20
@@ -36,7 +37,6 @@ OUTPUT_MAX = 16 << 20
 RESPONSE_MAX = OUTPUT_MAX - 4096
 """Bytes of both streams together in a response: CRI clients reject messages above 16 MiB."""
 CHUNK_BYTES = 64 << 10
-F_GETPIPE_SZ = 1032
 KILLED = 128 + signal.SIGKILL
 DEFAULT_OPTIONS = ExecOptions()
 """Run a command with the settings of the container's first process: the only option in CRI."""

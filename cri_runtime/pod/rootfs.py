@@ -11,7 +11,7 @@ from pathlib import Path
 from knarr.cri_runtime.linux.namespace import unshare
 from knarr.linux.archives import pack, unpack
 from knarr.linux.bulk_sync import sync_tree
-from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC
+from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC, O_PATH
 from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_mount, open_tree
 from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
@@ -20,7 +20,7 @@ from knarr.protos.knarr.pods_pb2 import ContainerLayout
 
 Bind = tuple[str, str, bool]
 """(source on the host, target in the container, read-only)."""
-_DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
+_DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 
 @contextmanager

@@ -3,9 +3,8 @@
 import signal
 
 from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.linux.constants import SIGNALS
 from knarr.protos.cri import runtime_pb2 as cri
-
-_ALIASES = {"SIGCLD": 17, "SIGIOT": 6, "SIGPOLL": 29}
 
 
 def number_of(name: str) -> int:
@@ -14,14 +13,15 @@ def number_of(name: str) -> int:
     if text.isdigit() and 0 < int(text) <= signal.SIGRTMAX:
         return int(text)
     text = text if text.startswith("SIG") else f"SIG{text}"
-    for base, sign in (("SIGRTMIN+", 1), ("SIGRTMAX-", -1)):
-        if text.startswith(base) and text.removeprefix(base).isdigit():
-            first: int = getattr(signal, base[:-1])
-            return first + sign * int(text.removeprefix(base))
-    number = _ALIASES.get(text) or getattr(signal, text, None)
-    if not isinstance(number, int) or text.startswith("SIG_"):
+    for base, first, sign in (("SIGRTMIN", signal.SIGRTMIN, "+"), ("SIGRTMAX", signal.SIGRTMAX, "-")):
+        offset = text.removeprefix(base + sign)
+        if text == base:
+            return int(first)
+        if offset.isdigit():
+            return first + int(sign + offset)
+    if text not in SIGNALS:
         raise InvalidConfig("stop_signal", f'unknown signal "{name}"')
-    return int(number)
+    return SIGNALS[text]
 
 
 def from_cri(value: int) -> int:

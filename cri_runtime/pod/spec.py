@@ -24,6 +24,7 @@ from knarr.cri_runtime.pod.validate import has_user_namespace
 from knarr.cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
 from knarr.formats.text import decode_text, reason
 from knarr.linux import procfs
+from knarr.linux.constants import O_PATH
 from knarr.protos.cri import runtime_pb2 as cri
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -308,7 +309,7 @@ def _mount(mount: cri.Mount, index: int, submounts: str) -> Mount:
 
 def private_mount(path: Path) -> str:
     """The mount point that a path is on if that mount is not shared with others (mount_namespaces(7)), else ""."""
-    opened = os.open(path, os.O_PATH | os.O_CLOEXEC)
+    opened = os.open(path, O_PATH | os.O_CLOEXEC)
     try:
         mount_id = procfs.mount_id(opened)
     finally:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.cri_runtime.pod.errors import InvalidConfig, UnknownUser
-from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
+from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
 from knarr.linux.paths import Held, openat2
 from knarr.linux.privileges import PRIVILEGES
 
@@ -143,9 +143,9 @@ def _link(lower: Sequence[Path], path: str) -> str:
 def _entry(lower: Sequence[Path], path: str) -> int:
     """A descriptor of the topmost entry at ``path``, or -1. The entry may be a link, but no directory above it."""
     for layer in lower:
-        with Held(os.open(layer, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
+        with Held(os.open(layer, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
             try:
-                fd = openat2(root, path, os.O_PATH | os.O_NOFOLLOW, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS)
+                fd = openat2(root, path, O_PATH | os.O_NOFOLLOW, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS)
             except FileNotFoundError:
                 if _hides(root, path):
                     return -1
@@ -164,7 +164,7 @@ def _hides(root: int, path: str) -> bool:
     """True if a directory above ``path`` is opaque in this layer, and so hides lower layers."""
     while path := path.rpartition("/")[0]:
         try:
-            with Held(openat2(root, path, os.O_PATH, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS)) as directory:
+            with Held(openat2(root, path, O_PATH, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS)) as directory:
                 if os.getxattr(f"/proc/self/fd/{directory}", f"{PRIVILEGES.overlay_marks}opaque") == b"y":
                     return True
         except OSError:

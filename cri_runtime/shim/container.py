@@ -30,6 +30,7 @@ from knarr.cri_runtime.shim.status_pipe import StatusPipe
 from knarr.cri_runtime.shim.streams import Output
 from knarr.cri_runtime.shim.watchdog import Watchdog
 from knarr.linux import procfs
+from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held, openat2
 
 TYPE_CHECKING = False
@@ -151,8 +152,8 @@ class Container:
     def open_terminal(self) -> tuple[int, int]:
         """Open a terminal for an exec process, from the container's own devpts: (master, slave). Raises OSError."""
         with (
-            Held(os.open(f"/proc/{self.pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root,
-            Held(openat2(root, "/dev/pts/ptmx", os.O_PATH)) as multiplexer,
+            Held(os.open(f"/proc/{self.pid}/root", O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root,
+            Held(openat2(root, "/dev/pts/ptmx", O_PATH)) as multiplexer,
         ):
             return open_terminal(multiplexer)
 

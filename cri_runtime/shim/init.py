@@ -25,6 +25,7 @@ from knarr.cri_runtime.linux.namespace import fork_sibling, setns, unshare
 from knarr.cri_runtime.shim import id_emulation, messages, rootfs, volumes
 from knarr.cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
 from knarr.linux import constants as linux
+from knarr.linux.constants import O_PATH, RLIMITS
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, ensure, openat2
 from knarr.linux.privileges import PRIVILEGES
@@ -62,7 +63,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     """Become the container ``spec``, and execute its program. Raises OSError; ``step`` then names what failed."""
     process, is_exec = spec["process"], fds.container >= 0
     _detach_from_supervisor(fds)
-    proc_self = os.open("/proc/self", os.O_PATH) if PRIVILEGES.has_one_id else -1
+    proc_self = os.open("/proc/self", O_PATH) if PRIVILEGES.has_one_id else -1
 
     # 1. The cgroup limits CPU time, memory and devices. On cgroup v2 the process was forked into it.
     step("join the cgroup")
@@ -216,9 +217,9 @@ def _set_oom_score(adjustment: "int | None") -> list[str]:
 
 def _set_limit(name: str, soft: int, hard: int) -> None:
     try:
-        this.set_limit(getattr(resource, name), soft, hard)
+        this.set_limit(RLIMITS[name], soft, hard)
     except OSError as err:
-        ceiling = resource.getrlimit(getattr(resource, name))[1]
+        ceiling = resource.getrlimit(RLIMITS[name])[1]
         text = f"ulimit {name.removeprefix('RLIMIT_').lower()}={soft}:{hard}: {os.strerror(err.errno or 0)}"
         if err.errno == errno.EPERM and ceiling >= 0 and not 0 <= hard <= ceiling:
             text += f"; the hard limit of this node is {ceiling}: request at most that"
@@ -251,8 +252,8 @@ def _enter_directory(path: str, make: bool) -> None:
     """Change to a directory, and ``make`` it if it is absent. Magic links, such as those in /proc/self/fd, are refused:
     the root of a process on the node would lead out of the container."""
     with (
-        Held(os.open("/", os.O_PATH)) as root,
-        Held(ensure(root, path) if make else openat2(root, path, os.O_PATH)) as directory,
+        Held(os.open("/", O_PATH)) as root,
+        Held(ensure(root, path) if make else openat2(root, path, O_PATH)) as directory,
     ):
         os.fchdir(directory)
 

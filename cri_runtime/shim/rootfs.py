@@ -27,6 +27,7 @@ from knarr.linux.constants import (
     MS_RELATIME,
     MS_REMOUNT,
     MS_STRICTATIME,
+    O_PATH,
     RESOLVE_IN_ROOT,
     RESOLVE_NO_SYMLINKS,
 )
@@ -92,7 +93,7 @@ def _directory(root: int, name: str) -> Held:
     mounts, masks and devices go."""
     with suppress(FileExistsError):
         os.mkdir(name, 0o755, dir_fd=root)
-    return Held(openat2(root, name, os.O_PATH, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS))
+    return Held(openat2(root, name, O_PATH, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS))
 
 
 def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
@@ -109,7 +110,7 @@ def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
         with suppress(FileNotFoundError):
             remove(path)
     mount_overlay(lower, upper, work, upper, spec.get("durable", False))
-    return os.open(upper, os.O_PATH | os.O_DIRECTORY)
+    return os.open(upper, O_PATH | os.O_DIRECTORY)
 
 
 def _mount_cgroups(root: int, mounts: list[tuple[str, str, str]], flags: int) -> None:
@@ -118,12 +119,12 @@ def _mount_cgroups(root: int, mounts: list[tuple[str, str, str]], flags: int) ->
     As with runc, v2 shows the root of the container's cgroup namespace, which may be the node's, and each hierarchy of
     v1 shows only the container's own cgroup. A mount does that if it is created in a new cgroup namespace.
     """
-    with Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as fd:
+    with Held(openat2(root, "/sys/fs/cgroup", O_PATH)) as fd:
         if len(mounts) == 1 and not mounts[0][2]:
             return mount(mounts[0][0], _fd_path(fd), mounts[0][0], flags)
         mount("tmpfs", _fd_path(fd), "tmpfs", INERT, "mode=755,size=64k")
     with (
-        Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as top,
+        Held(openat2(root, "/sys/fs/cgroup", O_PATH)) as top,
         Held(os.open("/proc/self/ns/cgroup", os.O_RDONLY)) as namespace,
     ):
         unshare(CLONE_NEWCGROUP)
@@ -193,7 +194,7 @@ def seal(root: int, spec: "Spec", step: Steps) -> None:
         for path in paths:
             step(name, path)
             try:
-                fd = openat2(root, path, os.O_PATH)
+                fd = openat2(root, path, O_PATH)
             except (FileNotFoundError, NotADirectoryError):
                 continue
             with Held(fd) as target:

@@ -15,7 +15,7 @@ from knarr.cri_runtime.linux.namespace import clone3, setns
 from knarr.cri_runtime.shim import hooks, init, messages, reaper, userns, volumes
 from knarr.cri_runtime.shim.failures import Failure, Steps, complete_error
 from knarr.linux import compat, procfs
-from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
+from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, O_PATH, SO_PASSCRED, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
@@ -141,7 +141,7 @@ class InitProcess:
 def status_socket() -> tuple[socket.socket, socket.socket]:
     """A socket pair: the supervisor's end, which reports the sender of each message, and the new process's end."""
     supervisor_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    supervisor_end.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+    supervisor_end.setsockopt(socket.SOL_SOCKET, SO_PASSCRED, 1)
     return supervisor_end, child_end
 
 
@@ -270,9 +270,9 @@ def _terminal(process: InitProcess, child_ends: list[int], operations: list[volu
     container replaces ``/dev/pts``. Raises OSError."""
     own = next((operation for operation in operations if isinstance(operation, volumes.DevptsMount)), None)
     if own is not None:
-        multiplexer = os.open("ptmx", os.O_PATH | os.O_CLOEXEC, dir_fd=own.tree)
+        multiplexer = os.open("ptmx", O_PATH | os.O_CLOEXEC, dir_fd=own.tree)
     else:
-        multiplexer = os.open("/dev/pts/ptmx", os.O_PATH | os.O_CLOEXEC)
+        multiplexer = os.open("/dev/pts/ptmx", O_PATH | os.O_CLOEXEC)
     with Held(multiplexer):
         process.terminal, slave = open_terminal(multiplexer)
     child_ends += [slave] * 3

@@ -7,10 +7,9 @@ import time
 
 from knarr.cri_runtime.shim.logs import Framer, LogFile, timestamp
 from knarr.cri_runtime.shim.loop import WRITE, Loop
+from knarr.linux.constants import F_GETPIPE_SZ, F_SETPIPE_SZ
 
 CHUNK_BYTES = 64 << 10
-F_SETPIPE_SZ = 1031
-F_GETPIPE_SZ = 1032
 ATTACH_BACKLOG_BYTES = 1 << 20
 """How far an attached client may lag before it is dropped. For one attached before the start, the container waits
 instead."""

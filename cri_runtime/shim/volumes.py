@@ -25,6 +25,7 @@ from knarr.linux.constants import (
     MS_REC,
     MS_SHARED,
     MS_SLAVE,
+    O_PATH,
     PROC_SUPER_MAGIC,
 )
 from knarr.linux.mount import (
@@ -184,12 +185,12 @@ class Console(Tree):
         """Mount it beneath ``root``. Raises OSError."""
         if self.tree < 0:  # the terminal comes from the container's own devpts, and is standard input by now
             self.tree = open_tree(0, recursive=False)
-        with Held(openat2(root, "/dev", os.O_PATH | os.O_DIRECTORY)) as dev:
+        with Held(openat2(root, "/dev", O_PATH | os.O_DIRECTORY)) as dev:
             try:
                 os.mknod("console", 0o600, dir_fd=dev)
             except FileExistsError:
                 pass
-            with Held(os.open("console", os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=dev)) as target:
+            with Held(os.open("console", O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=dev)) as target:
                 move_mount(self.tree, target, "/dev/console")
 
 
@@ -277,8 +278,8 @@ class ImageVolume(Tree):
 
     def _attach(self, root: int) -> None:
         with (
-            Held(os.open(self.scratch, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as top,
-            Held(openat2(top, self.sub_path, os.O_PATH)) as source,
+            Held(os.open(self.scratch, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as top,
+            Held(openat2(top, self.sub_path, O_PATH)) as source,
         ):
             is_file = not stat.S_ISDIR(os.stat(source).st_mode)
             self.tree = open_tree(source, recursive=False)
@@ -325,7 +326,7 @@ def map_ids(lower: list[str], scratch: str, user_namespace: int) -> list[str]:
         os.makedirs(path, 0o700, exist_ok=True)
         with (
             Held(open_tree(layer, recursive=False)) as tree,
-            Held(os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as target,
+            Held(os.open(path, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as target,
         ):
             mount_setattr(tree, MOUNT_ATTR_IDMAP, userns=user_namespace, subject=layer)
             move_mount(tree, target, path)

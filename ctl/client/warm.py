@@ -13,6 +13,7 @@ import sys
 
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
+from knarr.linux.constants import SO_PEERCRED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ def _hand_over(connection: _socket.socket, directory: str, words: Sequence[str])
     request: Request = (installation(), [*words], dict(os.environb))
     try:
         connection.connect(f"{directory}/{SOCKET}")
-        _, uid, _ = memoryview(connection.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)).cast("I")
+        _, uid, _ = memoryview(connection.getsockopt(_socket.SOL_SOCKET, SO_PEERCRED, 12)).cast("I")
         if uid != os.geteuid():  # the environment may hold secrets
             return False
         numbers = [number for number in open_descriptors() if number != connection.fileno()]

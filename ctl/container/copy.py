@@ -21,6 +21,7 @@ from knarr.ctl.lib.console.fd_output import write_all
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.linux.archives import BadArchive, Owner, pack, unpack_into
+from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 
 GO_DIRECTORY = 1 << 31
@@ -141,7 +142,7 @@ def _copy_in(files: _Files, source: str, target: str, owner: Owner | None, follo
     if not files.find(directory or "/")[1]:
         raise DaemonError(f"no such file or directory: {directory}")
     path = os.path.realpath(source) if follow or is_directory else os.fspath(Path(source).absolute())
-    with Held(os.open("/", os.O_PATH)) as root:
+    with Held(os.open("/", O_PATH)) as root:
         archive = pack(root, path, name, owner)
         files.client.open("PUT", files.url, archive, path=directory or "/", noOverwriteDirNonDir=True).read()
 

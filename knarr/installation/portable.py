@@ -13,6 +13,7 @@ import sys
 import time
 
 from knarr.linux import procfs
+from knarr.linux.constants import CLOCK_BOOTTIME, POLLRDHUP, TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ CAN_RESERVE_PORTS = LINUX
 OPEN_FILES_MAX = sys.maxsize if LINUX else 10240
 """macOS may refuse a higher limit on open files than its OPEN_MAX, although it reports no hard limit."""
 
-_SUSPEND_CLOCK = time.CLOCK_BOOTTIME if LINUX else time.CLOCK_MONOTONIC
+_SUSPEND_CLOCK = CLOCK_BOOTTIME if LINUX else time.CLOCK_MONOTONIC
 _SO_NWRITE = 0x1024
 _REMOVE_AT_EOF = 'exec 3<&0; (read -r line <&3; rm -f -- "$0") &'
 
@@ -144,9 +145,11 @@ def can_poll(fd: int) -> bool:
 
 def keepalive_options(idle_s: int, interval_s: int, probes: int) -> dict[int, int]:
     """The TCP socket options for these keep-alive settings, as far as the system has them."""
+    if LINUX:
+        return {TCP_KEEPIDLE: idle_s, TCP_KEEPINTVL: interval_s, TCP_KEEPCNT: probes}
     import _socket
 
-    values = {"TCP_KEEPIDLE" if LINUX else "TCP_KEEPALIVE": idle_s, "TCP_KEEPINTVL": interval_s, "TCP_KEEPCNT": probes}
+    values = {"TCP_KEEPALIVE": idle_s, "TCP_KEEPINTVL": interval_s, "TCP_KEEPCNT": probes}
     return {getattr(_socket, name): value for name, value in values.items() if hasattr(_socket, name)}
 
 
@@ -155,7 +158,7 @@ def has_peer_closed(fd: int) -> bool:
     import select
 
     poll = select.poll()
-    poll.register(fd, select.POLLRDHUP if LINUX else select.POLLHUP)
+    poll.register(fd, POLLRDHUP if LINUX else select.POLLHUP)
     return bool(poll.poll(0))
 
 

@@ -18,6 +18,7 @@ from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
 from knarr.linux.bulk_sync import sync_paths
+from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.linux.paths import Held, ensure, openat2
 from knarr.linux.trees import remove_tree
@@ -36,7 +37,7 @@ _TYPES = {
     stat.S_IFBLK: tarfile.BLKTYPE,
 }
 _KINDS = {kind: mode for mode, kind in _TYPES.items()}
-_PATH_FLAGS = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
+_PATH_FLAGS = O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 
 Owner = tuple[int, int]
 
@@ -240,7 +241,7 @@ def _remove_conflict(parent: int, path: str, for_directory: bool, replace: bool)
 def _link(root: int, entry: tarfile.TarInfo, parent: int, name: str) -> None:
     parent_path, linked = posixpath.split(entry.linkname)
     try:
-        with Held(openat2(root, parent_path, os.O_PATH)) as source:
+        with Held(openat2(root, parent_path, O_PATH)) as source:
             os.link(linked, name, src_dir_fd=source, dst_dir_fd=parent, follow_symlinks=False)
     except FileNotFoundError:
         raise BadArchive(f"archive entry {entry.name} links to {entry.linkname}, which does not precede it") from None

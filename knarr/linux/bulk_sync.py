@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.linux import procfs
+from knarr.linux.constants import O_PATH
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, openat2
 from knarr.storage.files import fsync
@@ -86,7 +87,7 @@ def walk(top: Path) -> Iterator[tuple[str, os.stat_result]]:
 def _apply(action: Callable[[int], None], root: int, paths: Sequence[str]) -> None:
     for path in paths:
         try:
-            with Held(openat2(root, path, os.O_PATH)) as handle:
+            with Held(openat2(root, path, O_PATH)) as handle:
                 if stat.S_IFMT(os.fstat(handle).st_mode) in (stat.S_IFREG, stat.S_IFDIR):  # never open a device
                     with Held(os.open(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)) as fd:
                         action(fd)

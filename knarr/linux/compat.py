@@ -1,7 +1,7 @@
 """Functions of the standard library that some builds of Python lack.
 
-A Python that is built against an old glibc or old kernel headers, such as conda-forge's, omits them although the host
-supports them. Each function here uses Python's own if it exists, and otherwise the system call or the host's libc.
+A Python that is built against an old glibc or old kernel headers, such as uv's or conda-forge's, omits them although
+the host supports them. Each function here uses Python's own if it exists, or else the system call or the host's libc.
 Small processes import this module, so it loads ctypes only for a fallback. All functions raise OSError.
 """
 
@@ -49,6 +49,13 @@ def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, flags)
     return _syscall("memfd_create", os.fsencode(name), flags)
+
+
+def splice(source: int, target: int, count: int, flags: int) -> int:
+    """splice(2), at the current offsets. Returns the number of bytes moved."""
+    if hasattr(os, "splice"):
+        return os.splice(source, target, count, flags=flags)
+    return _syscall("splice", source, None, target, None, count, flags)
 
 
 def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:

@@ -1,7 +1,16 @@
-"""The kernel's constants under the kernel's names, for the calls that Python's standard library lacks.
+"""The kernel's constants under the kernel's names, for x86-64 and aarch64.
+
+Take every constant that POSIX does not define from here, even if your Python has it. CPython has those that the
+headers of its build had, and portable builds such as uv's and conda-forge's are compiled on old systems.
 
 The manual page above each group explains them (``man 2 mount``). Source: the kernel's uapi headers.
 """
+
+import os
+
+# open(2)
+O_PATH = 0o10000000
+O_TMPFILE = 0o20000000 | os.O_DIRECTORY
 
 # mount(2)
 MS_RDONLY = 1
@@ -85,6 +94,69 @@ SIG_SETMASK = 2
 # fcntl(2)
 F_SETFD = 2
 FD_CLOEXEC = 1
+F_OFD_SETLK = 37
+F_NOTIFY = 1026
+F_SETPIPE_SZ = 1031
+F_GETPIPE_SZ = 1032
+DN_MODIFY = 0x2
+DN_CREATE = 0x4
+DN_DELETE = 0x8
+DN_RENAME = 0x10
+DN_MULTISHOT = 0x80000000
+
+# splice(2)
+SPLICE_F_MOVE = 1
+SPLICE_F_NONBLOCK = 2
+
+# poll(2), epoll_ctl(2)
+POLLRDHUP = 0x2000
+EPOLLRDHUP = 0x2000
+
+# clock_gettime(2)
+CLOCK_BOOTTIME = 7
+
+# socket(2), socket(7), ip(7), tcp(7), packet(7)
+AF_NETLINK = 16
+AF_PACKET = 17
+SO_REUSEPORT = 15
+SO_PASSCRED = 16
+SO_PEERCRED = 17
+SO_MARK = 36
+SOL_IP = 0
+IP_PKTINFO = 8
+IP_FREEBIND = 15
+IP_TRANSPARENT = 19
+TCP_KEEPIDLE = 4
+TCP_KEEPINTVL = 5
+TCP_KEEPCNT = 6
+PACKET_HOST = 0
+PACKET_BROADCAST = 1
+
+# getrlimit(2)
+RLIMITS = {
+    "RLIMIT_CPU": 0,
+    "RLIMIT_FSIZE": 1,
+    "RLIMIT_DATA": 2,
+    "RLIMIT_STACK": 3,
+    "RLIMIT_CORE": 4,
+    "RLIMIT_RSS": 5,
+    "RLIMIT_NPROC": 6,
+    "RLIMIT_NOFILE": 7,
+    "RLIMIT_MEMLOCK": 8,
+    "RLIMIT_SIGPENDING": 11,
+    "RLIMIT_MSGQUEUE": 12,
+    "RLIMIT_NICE": 13,
+    "RLIMIT_RTPRIO": 14,
+    "RLIMIT_RTTIME": 15,
+}
+
+# signal(7): the standard signals, in the order of their numbers, and then the other names of some
+_SIGNAL_NAMES = """
+    HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT
+    CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS
+"""
+SIGNALS = {f"SIG{name}": number for number, name in enumerate(_SIGNAL_NAMES.split(), start=1)}
+SIGNALS |= {"SIGIOT": 6, "SIGCLD": 17, "SIGPOLL": 29}
 
 # keyctl(2)
 KEYCTL_JOIN_SESSION_KEYRING = 1
@@ -103,6 +175,7 @@ SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
 
 # statfs(2)
+ST_NOEXEC = 8
 PROC_SUPER_MAGIC = 0x9FA0
 
 CAPABILITIES = (

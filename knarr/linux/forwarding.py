@@ -42,6 +42,7 @@ from typing import NamedTuple, Self
 
 from knarr.linux import locks, nft
 from knarr.linux.bridges import list_bridges
+from knarr.linux.constants import AF_NETLINK
 from knarr.linux.firewall import marks, ruleset
 from knarr.linux.firewall.kernel import pod_bridges
 from knarr.linux.firewall.plan import TABLE_PREFIX
@@ -322,7 +323,7 @@ class Monitor:
     """Reports new devices, which need forwarding, and changed sysctls, so that no guard delays a takeover."""
 
     def __enter__(self) -> Self:
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_ROUTE)
+        self._socket = socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_ROUTE)
         self._socket.bind((0, NETCONF_GROUPS))
         return self
 

@@ -11,6 +11,8 @@ import struct
 import zlib
 from typing import BinaryIO
 
+from knarr.linux.constants import F_OFD_SETLK
+
 FORWARDING = "/proc/sys/net/ipv4/tcp_fastopen_key"
 """Locked while a runtime reads or changes packet forwarding."""
 ALLOCATION = "/proc/sys/net/ipv4/route/flush"
@@ -27,7 +29,7 @@ def reserve(name: str) -> BinaryIO | None:
     file = open_lock(ALLOCATION)
     byte = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, zlib.crc32(name.encode()), 1, 0)
     try:
-        fcntl.fcntl(file, fcntl.F_OFD_SETLK, byte)
+        fcntl.fcntl(file, F_OFD_SETLK, byte)
     except BlockingIOError:
         file.close()
         return None

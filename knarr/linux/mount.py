@@ -22,6 +22,7 @@ from knarr.linux.constants import (
     MS_NOSUID,
     MS_RDONLY,
     MS_REMOUNT,
+    O_PATH,
     OPEN_TREE_CLOEXEC,
     OPEN_TREE_CLONE,
 )
@@ -116,7 +117,7 @@ def _remount_all_readonly(tree: int) -> None:
         if not point.startswith(top):
             continue
         try:
-            submount = os.open(point, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+            submount = os.open(point, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             continue
         try:

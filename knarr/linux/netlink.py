@@ -16,6 +16,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Self
 
+from knarr.linux.constants import AF_NETLINK
+
 NETLINK_ROUTE = 0
 NETLINK_NETFILTER = 12
 
@@ -107,7 +109,7 @@ class Netlink:
     """
 
     def __init__(self, family: int = NETLINK_ROUTE) -> None:
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, family)
+        self._socket = socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, family)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, RESPONSE_TIMEOUT)
         self._socket.bind((0, 0))
         self._sequence = 0

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Sequence
 
+from knarr.linux.constants import O_PATH
 from knarr.linux.mount import mount
 from knarr.linux.privileges import PRIVILEGES
 
@@ -22,7 +23,7 @@ def mount_layers(lower: Sequence[str], more: str, target: str) -> None:
     options = options_of(lower, more)
     fds = []
     if len(options) > OPTIONS_MAX:
-        fds = [os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC) for path in lower]
+        fds = [os.open(path, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC) for path in lower]
         options = options_of([f"/proc/self/fd/{fd}" for fd in fds], more)
     try:
         mount("overlay", target, "overlay", 0, options)

@@ -8,6 +8,7 @@ import socket
 import struct
 from collections.abc import Iterator
 
+from knarr.linux.constants import AF_NETLINK
 from knarr.linux.netlink import (
     NETLINK_NETFILTER,
     RECEIVE_BYTES,
@@ -34,7 +35,7 @@ class PacketLog:
     def __init__(self, group: int) -> None:
         """Raises NetlinkError."""
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC
-        self._socket = socket.socket(socket.AF_NETLINK, kind, NETLINK_NETFILTER)
+        self._socket = socket.socket(AF_NETLINK, kind, NETLINK_NETFILTER)
         self._socket.bind((0, 0))
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, RESPONSE_TIMEOUT)
         mode = struct.pack("!IBx", HEADERS_BYTES, COPY_PACKET)

@@ -5,7 +5,7 @@ import errno
 import os
 import stat
 
-from knarr.linux.constants import AT_FDCWD, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, RESOLVE_NO_SYMLINKS
+from knarr.linux.constants import AT_FDCWD, O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, RESOLVE_NO_SYMLINKS
 from knarr.linux.libc import syscall
 
 _SAFE = RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS
@@ -41,14 +41,14 @@ def openat2(dirfd: int, path: str, flags: int, mode: int = 0, resolve: int = _SA
 def open_plain(path: str) -> int:
     """Open ``path`` with O_PATH. It is absolute and contained no links when it was resolved. Raises OSError; ELOOP if
     another process has inserted a link since."""
-    return openat2(AT_FDCWD, path, os.O_PATH, resolve=RESOLVE_NO_SYMLINKS)
+    return openat2(AT_FDCWD, path, O_PATH, resolve=RESOLVE_NO_SYMLINKS)
 
 
 def ensure(root: int, path: str, mode: int = 0o755, is_file: bool = False) -> int:
     """Open ``path`` beneath ``root`` with O_PATH. Creates missing directories, and with ``is_file`` the file itself. A
     dangling link is resolved to its target, still beneath ``root``. Raises OSError."""
     try:
-        return openat2(root, path, os.O_PATH)
+        return openat2(root, path, O_PATH)
     except FileNotFoundError:
         pass
     parent_path, name = os.path.split(path.rstrip("/"))
@@ -67,9 +67,9 @@ def _create(root: int, parent: int, parent_path: str, name: str, mode: int, is_f
             os.mkdir(name, mode, dir_fd=parent)
     except FileExistsError:
         if not stat.S_ISLNK(os.stat(name, dir_fd=parent, follow_symlinks=False).st_mode):
-            return openat2(root, os.path.join(parent_path, name), os.O_PATH)
+            return openat2(root, os.path.join(parent_path, name), O_PATH)
         return ensure(root, _follow(parent, parent_path, name), mode, is_file)
-    return os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
+    return os.open(name, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
 
 
 def _follow(parent: int, parent_path: str, name: str) -> str:

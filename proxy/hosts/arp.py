@@ -12,6 +12,7 @@ from contextlib import suppress
 from ipaddress import IPv4Network, ip_address
 
 from knarr.linux import procfs
+from knarr.linux.constants import AF_PACKET, PACKET_BROADCAST, PACKET_HOST
 from knarr.linux.firewall.kernel import DEVICES
 
 log = logging.getLogger(__name__)
@@ -47,7 +48,7 @@ async def respond(is_local: Callable[[str, bytes], bool]) -> None:
     ``is_local`` gets the target address of each request, and the sender's hardware address if it was a broadcast.
     """
     loop = asyncio.get_running_loop()
-    with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_ARP)) as link:
+    with socket.socket(AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_ARP)) as link:
         loop.add_reader(link, _handle_request, link, is_local)
         try:
             await asyncio.Event().wait()
@@ -61,9 +62,9 @@ def _handle_request(link: socket.socket, is_local: Callable[[str, bytes], bool])
         *_, operation, mac, sender, _, target = PACKET.unpack(packet)
     except (OSError, struct.error):
         return
-    if operation != REQUEST or sender == target or kind not in (socket.PACKET_HOST, socket.PACKET_BROADCAST):
+    if operation != REQUEST or sender == target or kind not in (PACKET_HOST, PACKET_BROADCAST):
         return
-    address, requester = socket.inet_ntoa(target), mac if kind == socket.PACKET_BROADCAST else b""
+    address, requester = socket.inet_ntoa(target), mac if kind == PACKET_BROADCAST else b""
     if is_local(address, requester) and _is_ignored(device) and device in devices_of(address):
         _send(device, REPLY, address, (mac, sender))
 
@@ -80,7 +81,7 @@ def _send(device: str, operation: int, address: str, target: tuple[bytes, bytes]
     In an announcement the target is the sender itself. Otherwise Linux drops it within a second of an earlier reply.
     """
     try:
-        with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as link:
+        with socket.socket(AF_PACKET, socket.SOCK_DGRAM) as link:
             link.bind((device, ETH_P_ARP))
             sender = link.getsockname()[4], socket.inet_aton(address)
             packet = PACKET.pack(ETHERNET, ETH_P_IP, 6, 4, operation, *sender, *(target or sender))

@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
+from knarr.linux.constants import AF_PACKET
 from knarr.proxy.hosts.arp import BROADCAST
 
 log = logging.getLogger(__name__)
@@ -124,7 +125,7 @@ class Heartbeats:
         """Send and receive heartbeats until canceled, then announce that this host is leaving."""
         loop = asyncio.get_running_loop()
         self._detector.start_listening(self._now())
-        with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETHERTYPE)) as self._socket:
+        with socket.socket(AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETHERTYPE)) as self._socket:
             self._socket.setblocking(False)
             loop.add_reader(self._socket, self._listen)
             try:

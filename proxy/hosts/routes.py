@@ -21,6 +21,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import NamedTuple
 
 from knarr.concurrency.clock import until_tick
+from knarr.linux.constants import AF_NETLINK
 from knarr.linux.netlink import NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, Netlink, NetlinkError, Request, attr, parse_attrs
 
 log = logging.getLogger(__name__)
@@ -141,7 +142,7 @@ def own_addresses() -> list[str]:
 async def follow(*changed: Callable[[], None]) -> None:
     """Call each of ``changed`` when the routes have changed, as they do with addresses and links. Until canceled."""
     loop, seen = asyncio.get_running_loop(), _dump()
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK) as notifications:
+    with socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK) as notifications:
         notifications.bind((0, RTMGRP_IPV4_ROUTE))
         while True:
             with suppress(OSError):  # TimeoutError, or ENOBUFS after too many notifications

@@ -27,6 +27,7 @@ from typing import Any
 
 import uvloop
 
+from knarr.linux.constants import SO_REUSEPORT
 from knarr.processes.process import raise_open_file_limit
 from knarr.proxy.ingress.certificates import Certificates
 from knarr.proxy.ingress.client import ClientConnection
@@ -80,7 +81,7 @@ class Listeners:
         """Listen on the desired addresses and no others. Returns False if some are in use; try again."""
         if self._is_shared:  # not before: another cluster's server could share them as well, unnoticed
             for sock in [sock for server in self._open.values() for sock in server.sockets]:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+                sock.setsockopt(socket.SOL_SOCKET, SO_REUSEPORT, 1)
         for address in self._open.keys() - self._desired:
             self._open.pop(address).close()
         for address in sorted(self._desired - self._open.keys()):

@@ -13,6 +13,7 @@ from typing import Any
 from knarr.control.api import meta
 from knarr.control.api.codec import DecodeError, from_yaml_documents
 from knarr.formats.text import decode_text
+from knarr.linux.constants import DN_CREATE, DN_DELETE, DN_MODIFY, DN_MULTISHOT, DN_RENAME, F_NOTIFY
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.planning.services import Listener, plan_listeners, service_of
@@ -68,9 +69,9 @@ async def changes(path: Path) -> AsyncIterator[asyncio.Event]:
         loop.add_signal_handler(number, changed.set)
     directory = os.open(path.absolute().parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        events = fcntl.DN_MODIFY | fcntl.DN_CREATE | fcntl.DN_RENAME | fcntl.DN_DELETE | fcntl.DN_MULTISHOT
+        events = DN_MODIFY | DN_CREATE | DN_RENAME | DN_DELETE | DN_MULTISHOT
         try:
-            fcntl.fcntl(directory, fcntl.F_NOTIFY, events)
+            fcntl.fcntl(directory, F_NOTIFY, events)
         except OSError as err:
             log.warning(
                 "cannot watch the file: it is read again on SIGHUP only",

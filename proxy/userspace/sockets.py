@@ -5,11 +5,10 @@ import struct
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address
 
+from knarr.linux.constants import IP_FREEBIND, SO_MARK, SO_REUSEPORT, TCP_KEEPIDLE
 from knarr.linux.firewall.marks import MARK
 
 # linux/in.h; the socket module of Python 3.11 has no names for them.
-IP_PKTINFO = 8
-IP_FREEBIND = 15
 
 KEEPALIVE_IDLE_S = 60
 """How long a peer may be silent before the kernel probes it, seconds. A deleted pod does not close its connections."""
@@ -33,13 +32,13 @@ def family_of(address: str) -> socket.AddressFamily:
 def mark_for_firewall(sock: socket.socket) -> None:
     """Let packets for this listening socket pass the firewalls of other programs, see ``firewall.py``."""
     with suppress(PermissionError):  # without the permission to change firewalls
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
+        sock.setsockopt(socket.SOL_SOCKET, SO_MARK, MARK)
 
 
 def keep_alive(sock: socket.socket) -> None:
     """Enable TCP keepalive, which finds peers that have vanished."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
+    sock.setsockopt(socket.IPPROTO_TCP, TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
 
 
 def is_host_local(host: str) -> bool:
@@ -101,7 +100,7 @@ def listen(address: str, port: int, is_shared: bool = False) -> socket.socket:
     sock = socket.socket(family_of(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, int(is_shared))
+        sock.setsockopt(socket.SOL_SOCKET, SO_REUSEPORT, int(is_shared))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
         if sock.family == socket.AF_INET6:

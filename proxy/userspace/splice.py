@@ -7,6 +7,9 @@ descriptors and two extra calls per read, so only a direction that proved to be 
 import fcntl
 import os
 
+from knarr.linux import compat
+from knarr.linux.constants import F_GETPIPE_SZ, F_SETPIPE_SZ, SPLICE_F_MOVE, SPLICE_F_NONBLOCK
+
 PIPE_BYTES = 1 << 20
 """The size requested for each pipe. The kernel gives less when the user's pipe pages are used up."""
 
@@ -24,19 +27,19 @@ class Pipe:
         self.read_fd, self.write_fd = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self.held = 0
         try:
-            self.capacity: int = fcntl.fcntl(self.write_fd, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+            self.capacity: int = fcntl.fcntl(self.write_fd, F_SETPIPE_SZ, PIPE_BYTES)
         except OSError:
-            self.capacity = fcntl.fcntl(self.write_fd, fcntl.F_GETPIPE_SZ)
+            self.capacity = fcntl.fcntl(self.write_fd, F_GETPIPE_SZ)
 
     def fill(self, fd: int) -> int:
         """Move data from ``fd`` into the pipe. Returns its size, 0 at EOF. Raises BlockingIOError, OSError."""
-        moved = os.splice(fd, self.write_fd, self.capacity, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
+        moved = compat.splice(fd, self.write_fd, self.capacity, SPLICE_F_NONBLOCK | SPLICE_F_MOVE)
         self.held += moved
         return moved
 
     def drain_to(self, fd: int) -> None:
         """Move bytes from the pipe to ``fd``, as many as it takes. Raises BlockingIOError, OSError."""
-        self.held -= os.splice(self.read_fd, fd, self.held, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
+        self.held -= compat.splice(self.read_fd, fd, self.held, SPLICE_F_NONBLOCK | SPLICE_F_MOVE)
 
     def close(self) -> None:
         """Drop the pipe and what is in it."""

@@ -20,6 +20,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
+from knarr.linux.constants import EPOLLRDHUP, SO_REUSEPORT
 from knarr.proxy.planning.balancer import Balancer, Slot
 from knarr.proxy.userspace.reactor import Reactor, Timer
 from knarr.proxy.userspace.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
@@ -40,8 +41,8 @@ CONNECT_TIMEOUT_S = 5.0
 ACCEPTS_PER_EVENT = 16
 RETRY_ACCEPT_S = 0.2
 
-WATCHED = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
-HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+WATCHED = select.EPOLLIN | select.EPOLLOUT | EPOLLRDHUP | select.EPOLLET
+HANGUP = EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 OUT, READABLE = select.EPOLLOUT, ~select.EPOLLOUT
 
 EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
@@ -175,7 +176,7 @@ class Listener:
 
     def share(self) -> None:
         """Let other processes listen on the same address (SO_REUSEPORT)."""
-        self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        self._sock.setsockopt(socket.SOL_SOCKET, SO_REUSEPORT, 1)
 
     def close(self) -> None:
         """Stop accepting. Open connections continue."""

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import BinaryIO
 from urllib.parse import quote
 
+from knarr.linux.constants import O_PATH
 from knarr.linux.paths import openat2
 
 ROOT = Path("/var/log")
@@ -17,7 +18,7 @@ CHUNK_BYTES = 256 << 10
 
 def open_log(path: str, root: Path = ROOT) -> BinaryIO | str:
     """The file at ``path``, or if it is a directory the HTML page that lists it. Raises OSError."""
-    top = os.open(root, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    top = os.open(root, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         # Without O_NONBLOCK, opening a pipe would wait for its writer.
         fd = openat2(top, path.lstrip("/") or ".", os.O_RDONLY | os.O_NONBLOCK)

@@ -17,6 +17,7 @@ from knarr.control.kubelet.decisions.state import CONTAINER_NAME, POD_NAME, POD_
 from knarr.control.kubelet.kubelet import Kubelet
 from knarr.control.kubelet.node.machine import read_cpu, read_memory, read_processes
 from knarr.linux import procfs
+from knarr.linux.constants import CLOCK_BOOTTIME
 from knarr.protos.cri import runtime_pb2 as cri
 
 Fields = dict[str, Any]
@@ -84,7 +85,7 @@ class SummaryProvider:
         if "memory" in machine.simulated:
             used = sum(row.memory.working_set_bytes.value for row in own)
             memory = max(machine.memory_bytes - used, 0), machine.memory_bytes
-        booted = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+        booted = time.time() - time.clock_gettime(CLOCK_BOOTTIME)
         return HostUsage(
             self._kubelet.services.node.name, booted, cpu.at_ns, busy_ns, memory, read_processes(),
             os.statvfs(root), tuple(procfs.network_devices("self")),

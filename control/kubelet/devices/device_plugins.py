@@ -18,6 +18,7 @@ from knarr.control.api.pods.resources import amounts
 from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.control.kubelet.decisions.restart import is_sidecar
 from knarr.control.kubelet.storage.records import read_record, write_record
+from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.deviceplugin import deviceplugin_pb2 as pb
@@ -78,7 +79,7 @@ class DevicePlugins(RegistrationServicer):
         server = new_server()
         add_RegistrationServicer_to_server(self, server)
         watchers: dict[str, asyncio.Task[None]] = {}
-        with Held(os.open(self._socket_dir, os.O_PATH | os.O_CLOEXEC)) as directory:
+        with Held(os.open(self._socket_dir, O_PATH | os.O_CLOEXEC)) as directory:
             base_url = f"unix:///proc/self/fd/{directory}"  # the real path may be too long for a socket's address
             async with running(server, [f"{base_url}/kubelet.sock"]), asyncio.TaskGroup() as tasks:
                 while True:

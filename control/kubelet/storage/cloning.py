@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from knarr.linux.constants import O_PATH
 from knarr.linux.trees import remove_tree
 from knarr.storage.files import make_directory, sync_directory
 
@@ -44,7 +45,7 @@ def _open(name: str, parent: int | None, flags: int) -> Iterator[int]:
 
 def _copy(name: str, parent: int | None, target: Path, links: dict[int, Path]) -> None:
     """Copy one entry with its owner, mode and times. ``links``: the copies of hard-linked files, by inode."""
-    with _open(name, parent, os.O_PATH) as descriptor:
+    with _open(name, parent, O_PATH) as descriptor:
         status, source = os.fstat(descriptor), f"/proc/self/fd/{descriptor}"
         if stat.S_ISLNK(status.st_mode):
             target.symlink_to(os.readlink("", dir_fd=descriptor))

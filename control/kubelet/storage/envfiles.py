@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held, openat2
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -31,7 +32,7 @@ def read_env_files(spec: core.Container, volumes: Mapping[str, str]) -> dict[tup
 
 
 def _read(volume: str, path: str) -> bytes:
-    with Held(os.open(volume, os.O_PATH | os.O_CLOEXEC)) as root, Held(openat2(root, path, os.O_PATH)) as found:
+    with Held(os.open(volume, O_PATH | os.O_CLOEXEC)) as root, Held(openat2(root, path, O_PATH)) as found:
         if not stat.S_ISREG(os.fstat(found).st_mode):  # opening a FIFO would block, and a device may be the node's
             raise OSError("not a regular file")
         with Path(f"/proc/self/fd/{found}").open("rb") as file:

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 from knarr.linux import procfs
-from knarr.linux.constants import MNT_DETACH, MS_BIND, MS_NODEV, MS_NOSUID, UMOUNT_NOFOLLOW
+from knarr.linux.constants import MNT_DETACH, MS_BIND, MS_NODEV, MS_NOSUID, O_PATH, UMOUNT_NOFOLLOW
 from knarr.linux.mount import mount, umount2
 
 
@@ -58,7 +58,7 @@ def mount_points_in(directory: Path) -> list[Path]:
 
 
 def _mount_id(path: Path) -> int:
-    descriptor = os.open(path, os.O_PATH)
+    descriptor = os.open(path, O_PATH)
     try:
         return procfs.mount_id(descriptor)
     finally:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.control.kubelet.storage.mounts import bind, unmount
-from knarr.linux.constants import RESOLVE_BENEATH, RESOLVE_NO_MAGICLINKS
+from knarr.linux.constants import O_PATH, RESOLVE_BENEATH, RESOLVE_NO_MAGICLINKS
 from knarr.linux.paths import openat2
 
 
@@ -24,7 +24,7 @@ def bind_subpath(volume: str, path: str, target: Path) -> None:
         ConfigError: a link in the path leads out of the volume.
         OSError: the path cannot be created or mounted, for example on a read-only volume.
     """
-    top = os.open(volume, os.O_PATH | os.O_CLOEXEC)
+    top = os.open(volume, O_PATH | os.O_CLOEXEC)
     try:
         source_fd = _ensure(top, path)
         try:
@@ -76,7 +76,7 @@ def _ensure(top: int, path: str) -> int:
 
 def _open_or_create(top: int, parts: list[str], mode: int) -> int:
     with suppress(FileNotFoundError):
-        return _open(top, "/".join(parts) or ".", os.O_PATH)
+        return _open(top, "/".join(parts) or ".", O_PATH)
     parent = _open(top, "/".join(parts[:-1]) or ".", os.O_RDONLY | os.O_DIRECTORY)
     try:
         with suppress(FileExistsError):
@@ -88,7 +88,7 @@ def _open_or_create(top: int, parts: list[str], mode: int) -> int:
                 os.close(fd)
     finally:
         os.close(parent)
-    return _open(top, "/".join(parts), os.O_PATH)
+    return _open(top, "/".join(parts), O_PATH)
 
 
 def _open(top: int, path: str, flags: int) -> int:

@@ -5,9 +5,10 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 
 from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 
-_DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
+_DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 
 @asynccontextmanager

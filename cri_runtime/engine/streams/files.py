@@ -27,6 +27,7 @@ from knarr.cri_runtime.images.layers.tree import Rel, resolve, split
 from knarr.cri_runtime.pod.rootfs import Bind, mount_root
 from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.bulk_sync import sync_tree
+from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.layer_diff import changes_in
 from knarr.linux.paths import Held, openat2
@@ -98,7 +99,7 @@ class Files:
         async with self.root_of(container, durable=True) as root:
             stat_of(container, root, path)
             try:
-                with Held(openat2(root, clean_path(path), os.O_PATH | os.O_DIRECTORY)) as directory:
+                with Held(openat2(root, clean_path(path), O_PATH | os.O_DIRECTORY)) as directory:
                     if os.fstatvfs(directory).f_flag & os.ST_RDONLY:
                         is_root = os.fstat(directory).st_dev == os.fstat(root).st_dev
                         raise BadRequest(f"{'container rootfs' if is_root else 'mounted volume'} is marked read-only")
@@ -164,7 +165,7 @@ def stat_of(container: Container, root: int, path: str) -> PathStat:
         raise BadRequest("bad parameter: path cannot be empty or contain a null byte")
     full_path = clean_path(path)
     try:
-        with Held(openat2(root, full_path, os.O_PATH | os.O_NOFOLLOW)) as fd:
+        with Held(openat2(root, full_path, O_PATH | os.O_NOFOLLOW)) as fd:
             info = os.fstat(fd)
         target = (
             resolve(split(full_path), lambda rel: _link_at(root, rel), True) if stat.S_ISLNK(info.st_mode) else None
@@ -185,7 +186,7 @@ def stat_of(container: Container, root: int, path: str) -> PathStat:
 
 def _link_at(root: int, rel: Rel) -> str | None:
     try:
-        with Held(openat2(root, "/".join(rel), os.O_PATH | os.O_NOFOLLOW)) as fd:
+        with Held(openat2(root, "/".join(rel), O_PATH | os.O_NOFOLLOW)) as fd:
             return os.readlink("", dir_fd=fd)
     except OSError:
         return None

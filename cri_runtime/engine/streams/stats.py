@@ -10,6 +10,7 @@ from knarr.cri_runtime.cgroups.files import read
 from knarr.cri_runtime.engine.errors import EngineError, Unsupported
 from knarr.cri_runtime.engine.model.views import timestamp
 from knarr.linux import procfs
+from knarr.linux.constants import CLOCK_BOOTTIME
 from knarr.processes import subprocesses
 
 TITLES = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]
@@ -63,7 +64,7 @@ def _cpu(usage: Usage | None, counters: dict[str, int]) -> CpuStats:
     }
     if usage:  # clients compute: total_usage / system_cpu_usage * online_cpus, between two samples
         online = os.cpu_count() or 1
-        stats |= {"system_cpu_usage": time.clock_gettime_ns(time.CLOCK_BOOTTIME) * online, "online_cpus": online}
+        stats |= {"system_cpu_usage": time.clock_gettime_ns(CLOCK_BOOTTIME) * online, "online_cpus": online}
     return stats
 
 
@@ -150,7 +151,7 @@ def process_row(pid: int) -> list[str]:
     except OSError:
         return []
     used = stat.cpu_ticks // procfs.TICKS_PER_S
-    age = time.clock_gettime(time.CLOCK_BOOTTIME) - stat.started_ticks / procfs.TICKS_PER_S
+    age = time.clock_gettime(CLOCK_BOOTTIME) - stat.started_ticks / procfs.TICKS_PER_S
     started = time.localtime(time.time() - age)
     minutes, seconds = divmod(used, 60)
     return [

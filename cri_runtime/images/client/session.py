@@ -19,6 +19,7 @@ from knarr.cri_runtime.images.client.bodies import IDENTITY_ENCODING
 from knarr.cri_runtime.images.client.challenges import Challenge
 from knarr.cri_runtime.images.client.trust import system_context
 from knarr.cri_runtime.images.errors import RegistryError, RegistryUnavailable
+from knarr.linux.constants import CLOCK_BOOTTIME
 from knarr.network.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
 
 if TYPE_CHECKING:
@@ -164,7 +165,7 @@ class Session:
 
 
 def _now() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)  # tokens also expire while the host is suspended
+    return time.clock_gettime(CLOCK_BOOTTIME)  # tokens also expire while the host is suspended
 
 
 def _client(**options: Any) -> aiohttp.ClientSession:

@@ -26,6 +26,7 @@ from knarr.cri_runtime.images.layers.tree import (
     resolve,
 )
 from knarr.cri_runtime.images.layers.validation import hidden_name, names_of
+from knarr.linux.constants import O_TMPFILE
 from knarr.linux.trees import remove_tree
 
 OPAQUE_MARKER = ".wh..wh..opq"
@@ -277,7 +278,7 @@ def _probe_file_defaults(dir_fd: int) -> tuple[int, tuple[int, int] | None]:
     if os.fstat(dir_fd).st_mode & stat.S_ISGID:
         return 0o7777, None
     try:
-        fd = os.open(".", os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o777, dir_fd=dir_fd)
+        fd = os.open(".", O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o777, dir_fd=dir_fd)
     except OSError:  # the file system does not support O_TMPFILE
         return 0o7777, None
     try:

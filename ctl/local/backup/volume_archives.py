@@ -17,6 +17,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import archives
+from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 from knarr.storage.files import make_directory
 
@@ -70,7 +71,7 @@ def _transfer(verb: str, files: Mapping[Path, Path]) -> list[str]:
 
 def _pack(directory: Path, file: Path) -> None:
     file.parent.mkdir(exist_ok=True)
-    with Held(os.open(directory, os.O_PATH | os.O_DIRECTORY)) as root, file.open("wb") as target:
+    with Held(os.open(directory, O_PATH | os.O_DIRECTORY)) as root, file.open("wb") as target:
         target.writelines(archives.pack(root, "/", TOP))
 
 

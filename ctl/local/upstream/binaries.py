@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.linux.architecture import architecture
+from knarr.linux.constants import ST_NOEXEC
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 DIRECTORY_FORM = "a directory that has kube-apiserver, kube-controller-manager and kube-scheduler"
@@ -89,7 +90,7 @@ def _require_executable(program: Path) -> None:
     host = f"linux/{architecture()}"
     if platform not in (None, host):
         raise CtlError(f"{program} is built for {platform}, but this host's architecture is {host}: get that build")
-    if os.statvfs(program).f_flag & os.ST_NOEXEC:
+    if os.statvfs(program).f_flag & ST_NOEXEC:
         raise CtlError(f"{program} is on a file system that is mounted with noexec: use a directory on another")
     if not os.access(program, os.X_OK):
         raise CtlError(f"{program} is not executable: fix that with 'chmod +x'")

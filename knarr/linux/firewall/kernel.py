@@ -15,6 +15,7 @@ from pathlib import Path
 
 from knarr.concurrency.clock import until_tick
 from knarr.linux import nft, procfs
+from knarr.linux.constants import AF_NETLINK
 from knarr.linux.firewall import legacy, ruleset
 from knarr.linux.firewall.marks import accept
 from knarr.linux.firewall.packets import Packet
@@ -272,7 +273,7 @@ async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) ->
 
 def _open_monitor_socket() -> socket.socket:
     kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
-    sock = socket.socket(socket.AF_NETLINK, kind, NETLINK_NETFILTER)
+    sock = socket.socket(AF_NETLINK, kind, NETLINK_NETFILTER)
     sock.bind((0, NFNLGRP_NFTABLES))
     return sock
 

@@ -8,6 +8,7 @@ import stat
 from pathlib import Path
 
 from knarr.control.kubelet.storage.csi.requests import VolumeSpec
+from knarr.linux.constants import O_PATH
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
@@ -54,7 +55,7 @@ def set_volume_ownership(top: Path, group: int, only_if_needed: bool = False) ->
 def _set_file_ownership(name: str, dir_fd: int, group: int) -> None:
     """Change the group of one file in an open directory. The file is opened first, because a pod that already uses the
     volume could replace it with a link to a file of the host."""
-    file = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)
+    file = os.open(name, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)
     try:
         mode = os.fstat(file).st_mode
         if not stat.S_ISLNK(mode):  # the ownership of a link does not matter

@@ -19,6 +19,7 @@ from knarr.cri_runtime.network.hostports import list_host_ports
 from knarr.cri_runtime.network.relay import Side
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST6, Port
 from knarr.linux import redirects
+from knarr.linux.constants import AF_NETLINK
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Message, Netlink, Request, parse_attrs
 
@@ -130,7 +131,7 @@ class TranslatedPorts:
     def __init__(self) -> None:
         """Watch the packet filter of the calling thread's namespace. Raises OSError."""
         self._kernel = Netlink(NETLINK_NETFILTER)
-        self._changes = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
+        self._changes = socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
         self._changes.bind((0, NFNLGRP_NFTABLES))
         self._ports: list[Port] | None = None
         self._redirected: dict[Port, Port] = {}  # the proxy's socket -> the port that it serves
