@@ -1,18 +1,19 @@
 """Grants the proxies what Ingresses, Gateways and NetworkPolicies need now, and revokes it afterwards.
 
 knarr's API server decides this for each request (``node_authorizer.is_proxy_allowed``). Kubernetes' needs roles: one in
-each namespace with the names of its Secrets, and a ClusterRole for pods and namespaces.
+each namespace with the names of its Secrets, and a ClusterRole for pods and namespaces. The functions decide, and
+are pure; the controller writes their results.
 """
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
 from knarr.control.api import meta
 from knarr.control.api.gateway import names
-from knarr.control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
+from knarr.control.api.gateway.gateways import Gateway, certificate_secrets, resolve_gateways, selects_namespaces
 from knarr.control.api.networking.ingress import is_served, secrets_of
 from knarr.control.api.security.component_roles import GROUP, PROXY_ON_DEMAND, PROXY_SUBJECTS, READ, rule
 from knarr.control.api.serialization.encode import encode
@@ -24,6 +25,45 @@ from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, Role, RoleBinding, RoleRef
 
 CLUSTER = "/"
 """The key for the ClusterRole, which also queues the namespaces. Every other key is a namespace."""
+
+
+def needed_secrets(
+    ingresses: Iterable[Ingress], classes: Iterable[IngressClass], gateways: Iterable[Gateway]
+) -> dict[str, set[str]]:
+    """The names of the Secrets that the proxies read for the Ingresses and Gateways that they serve, by namespace."""
+    secrets = defaultdict(set)
+    for namespace, name in map(meta.split_key, certificate_secrets(gateways)):
+        secrets[namespace].add(name)
+    classes_by_name = {obj.metadata.name: obj for obj in classes}
+    for ingress in ingresses:
+        if is_served(ingress, classes_by_name):
+            secrets[ingress.metadata.namespace].update(name for name, _ in secrets_of(ingress))
+    return secrets
+
+
+def secret_grant(namespace: str, secrets: Collection[str]) -> tuple[Role, RoleBinding] | None:
+    """The objects that let the proxies read these Secrets.
+
+    None if there are no Secrets, because a rule without resourceNames would allow all.
+    """
+    if not secrets:
+        return None
+    metadata = {"name": PROXY_ON_DEMAND, "namespace": namespace}
+    access = rule(READ, "", "secrets")
+    access.resourceNames.extend(sorted(secrets))
+    reference = RoleRef(apiGroup=GROUP, kind="Role", name=PROXY_ON_DEMAND)
+    binding = RoleBinding(metadata=metadata, subjects=PROXY_SUBJECTS, roleRef=reference)
+    return Role(metadata=metadata, rules=[access]), binding
+
+
+def cluster_role(policies: Collection[NetworkPolicy], gateways: Iterable[Gateway]) -> ClusterRole:
+    """The role that lets the proxies read the objects that NetworkPolicies and Gateways select by label."""
+    role = ClusterRole(metadata={"name": PROXY_ON_DEMAND})
+    if policies:
+        role.rules.append(rule(READ, "", "namespaces pods"))
+    elif selects_namespaces(gateways):
+        role.rules.append(rule(READ, "", "namespaces"))
+    return role
 
 
 class ProxyAccessController(Controller):
@@ -57,45 +97,30 @@ class ProxyAccessController(Controller):
         if key != CLUSTER:
             await self._sync_namespace(key)
         elif self._custom.has_synced:
-            self._secrets = self._needed_secrets()
-            existing = (obj.metadata for kind in (Role, RoleBinding) for obj in self.env.informer(kind).list())
-            for namespace in {*self._secrets, *(obj.namespace for obj in existing if obj.name == PROXY_ON_DEMAND)}:
-                self.queue.add(namespace)
-            await self._sync_cluster_role()
+            await self._sync_cluster()
 
-    def _needed_secrets(self) -> dict[str, set[str]]:
-        """The names of the Secrets that the proxies serve, by namespace."""
-        secrets = defaultdict(set)
-        for namespace, name in map(meta.split_key, certificate_secrets(resolve_gateways(self))):
-            secrets[namespace].add(name)
-        classes = {obj.metadata.name: obj for obj in self.env.informer(IngressClass).list()}
-        for ingress in self.env.informer(Ingress).list():
-            if is_served(ingress, classes):
-                secrets[ingress.metadata.namespace].update(name for name, _ in secrets_of(ingress))
-        return secrets
-
-    async def _sync_cluster_role(self) -> None:
-        role = ClusterRole(metadata={"name": PROXY_ON_DEMAND})
-        if self.env.informer(NetworkPolicy).list():
-            role.rules.append(rule(READ, "", "namespaces pods"))
-        elif selects_namespaces(resolve_gateways(self)):
-            role.rules.append(rule(READ, "", "namespaces"))
-        await self._write(role, "rules")
+    async def _sync_cluster(self) -> None:
+        informer, gateways = self.env.informer, resolve_gateways(self)
+        self._secrets = needed_secrets(informer(Ingress).list(), informer(IngressClass).list(), gateways)
+        existing = (obj.metadata for kind in (Role, RoleBinding) for obj in informer(kind).list())
+        for namespace in {*self._secrets, *(obj.namespace for obj in existing if obj.name == PROXY_ON_DEMAND)}:
+            self.queue.add(namespace)
+        await self._write(cluster_role(informer(NetworkPolicy).list(), gateways), "rules")
 
     async def _sync_namespace(self, namespace: str) -> None:
-        # A rule without resourceNames would allow all Secrets, so the role is deleted instead of emptied.
-        if not (secrets := self._secrets.get(namespace)):
-            for kind in (RoleBinding, Role):
-                if self.env.informer(kind).get(f"{namespace}/{PROXY_ON_DEMAND}"):
-                    with suppress(errors.NotFound):
-                        await self.client.delete(kind, PROXY_ON_DEMAND, namespace)
+        grant = secret_grant(namespace, self._secrets.get(namespace, ()))
+        if grant is None:
+            await self._revoke(namespace)
             return
-        metadata = {"name": PROXY_ON_DEMAND, "namespace": namespace}
-        access = rule(READ, "", "secrets")
-        access.resourceNames.extend(sorted(secrets))
-        await self._write(Role(metadata=metadata, rules=[access]), "rules")
-        reference = RoleRef(apiGroup=GROUP, kind="Role", name=PROXY_ON_DEMAND)
-        await self._write(RoleBinding(metadata=metadata, subjects=PROXY_SUBJECTS, roleRef=reference), "subjects")
+        role, binding = grant
+        await self._write(role, "rules")
+        await self._write(binding, "subjects")
+
+    async def _revoke(self, namespace: str) -> None:
+        for kind in (RoleBinding, Role):
+            if self.env.informer(kind).get(f"{namespace}/{PROXY_ON_DEMAND}"):
+                with suppress(errors.NotFound):
+                    await self.client.delete(kind, PROXY_ON_DEMAND, namespace)
 
     async def _write(self, desired: Any, field: str) -> None:
         """Create an object, or replace it if ``field`` differs."""

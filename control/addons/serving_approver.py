@@ -1,14 +1,40 @@
 """Approves the serving certificates of kubelets. kube-controller-manager signs them, but never approves one."""
 
+from collections.abc import Iterable
+
 from knarr.control.api import meta
 from knarr.control.api.security.nodecertificates import SERVING
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from knarr.protos.k8s.core_v1_pb2 import Node, Service
 
+API_SERVICE = "default/kubernetes"
+RETRY_S = 1.0
+
+
+def decide(
+    request: CertificateSigningRequest, nodes: Iterable[Node], api_service: Service
+) -> CertificateSigningRequest | None:
+    """A copy of ``request`` with the decision of ``signing.denial_reason``; None if it is not ours to decide. Pure."""
+    if request.spec.signerName != SERVING or request.status.conditions:
+        return None
+    from cryptography import x509  # imported late, because it takes 8 MB of memory
+
+    from knarr.control.controllers.auth.signing import LOOPBACK, denial_reason
+
+    # Kubernetes' signer keeps every requested name, and components reach the API server on loopback.
+    reserved = {*LOOPBACK, *api_service.spec.clusterIPs}
+    denial = denial_reason(request.spec, x509.load_pem_x509_csr(request.spec.request), nodes, reserved)
+    if denial is None:
+        return None
+    decided: CertificateSigningRequest = meta.copy_of(request)
+    type_, reason = ("Denied", "NotAllowed") if denial else ("Approved", "AutoApproved")
+    decided.status.conditions.add(type=type_, status="True", reason=reason, message=denial)
+    return decided
+
 
 class ServingApprover(Controller):
-    """Applies the policy of ``signing.denial_reason``. One key per request."""
+    """Writes the result of ``decide``. One key per request."""
 
     name = "serving-approver"
 
@@ -21,19 +47,12 @@ class ServingApprover(Controller):
     async def sync(self, key: str) -> None:
         """Approve or deny a pending request."""
         request = self._requests.get(key)
-        if request is None or request.spec.signerName != SERVING or request.status.conditions:
+        if request is None:
             return
-        from cryptography import x509  # imported late, because it takes 8 MB of memory
-
-        from knarr.control.controllers.auth.signing import LOOPBACK, denial_reason
-
-        service = self._services.get("default/kubernetes")
-        # Kubernetes' signer keeps every requested name, and components reach the API server on loopback.
-        reserved = {*LOOPBACK, *(service.spec.clusterIPs if service else ())}
-        denial = denial_reason(request.spec, x509.load_pem_x509_csr(request.spec.request), self._nodes.list(), reserved)
-        if denial is None:
+        api_service = self._services.get(API_SERVICE)
+        if api_service is None:  # its address is unknown until the API server has created it again
+            self.queue.add_after(key, RETRY_S)
             return
-        decided: CertificateSigningRequest = meta.copy_of(request)
-        type_, reason = ("Denied", "NotAllowed") if denial else ("Approved", "AutoApproved")
-        decided.status.conditions.add(type=type_, status="True", reason=reason, message=denial)
-        await self.client.update_approval(decided)
+        decided = decide(request, self._nodes.list(), api_service)
+        if decided is not None:
+            await self.client.update_approval(decided)
