@@ -5,7 +5,7 @@ the user's credentials, and explanations are computed here.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
 
 import aiohttp
@@ -23,6 +23,7 @@ from knarr.control.apiserver.identity import User
 from knarr.control.apiserver.ui.host import Host
 from knarr.control.apiserver.ui.server import Authenticate, WebUI
 from knarr.control.client import Client
+from knarr.control.client.config import ActAs
 from knarr.control.client.http.async_transport import AsyncTransport
 from knarr.control.client.http.messages import JSON, Call
 from knarr.control.client.insight import unsupported
@@ -52,19 +53,26 @@ async def serving(context: Context, layout: Layout | None) -> AsyncIterator[Invi
         host = Host(layout.engine_socket, layout.logs / PORT_REPORT if layout.rootless.exists() else None)
     async with context.client(blocking=True) as client, aclosing(AsyncTransport(target.login)) as transport:
         user = User((await client.create(SelfSubjectReview())).status.userInfo.username, ())
-        headers = target.act_as.headers()
-        ui = WebUI("127.0.0.1:0", lambda check: Relay(check, transport, client, headers), None, "", host)
+        ui = WebUI("127.0.0.1:0", lambda check: Relay(check, transport, client, target.act_as), None, "", host)
         async with aclosing(ui):
             yield lambda owner: ui.invite(user, owner)
 
 
-class Relay:
-    """The ``HttpApi`` of the web UI. ``client`` blocks. ``headers`` are those for impersonation."""
+def upstream_call(method: str, target: str, headers: Mapping[str, str], body: bytes, act_as: ActAs) -> Call:
+    """The request to the API server for a request of the browser. Pure.
 
-    def __init__(
-        self, check: Authenticate, transport: AsyncTransport, client: Client, headers: tuple[tuple[str, str], ...]
-    ) -> None:
-        self._authenticate, self._transport, self._client, self._headers = check, transport, client, headers
+    It is sent with the credentials of the user who ran ``ctl ui``, so without ``act_as`` it would have all of that
+    user's permissions. Of the browser's headers, only the media types are passed on.
+    """
+    content_type, accept = (headers.get(name, JSON) for name in ("Content-Type", "Accept"))
+    return Call(method, target, (), body, content_type, accept, act_as.headers())
+
+
+class Relay:
+    """The ``HttpApi`` of the web UI. ``client`` blocks."""
+
+    def __init__(self, check: Authenticate, transport: AsyncTransport, client: Client, act_as: ActAs) -> None:
+        self._authenticate, self._transport, self._client, self._act_as = check, transport, client, act_as
 
     def application(self, before: Middleware | None = None) -> web.Application:
         """See ``HttpApi``."""
@@ -78,7 +86,10 @@ class Relay:
         if request.path.startswith("/knarr/v1/"):
             response = await asyncio.to_thread(lambda: run_blocking(self._explain(request)))
             return web.json_response(MessageToDict(response, always_print_fields_with_no_presence=True))
-        return await (self._relay_socket(request, protocols) if wants_upgrade(request) else self._relay(request))
+        is_socket = wants_upgrade(request)
+        body = b"" if is_socket else await request.read()
+        call = upstream_call(request.method, request.rel_url.raw_path_qs, request.headers, body, self._act_as)
+        return await (self._relay_socket(request, call, protocols) if is_socket else self._relay(request, call))
 
     async def _explain(self, request: web.Request) -> Message:
         endpoint, query = request.path.rpartition("/")[2], request.query
@@ -95,10 +106,7 @@ class Relay:
             return await client_insight.tree(self._client, ref)
         return await client_insight.why(self._client, pb.WhyRequest(object=ref, passive="passive" in query))
 
-    async def _relay(self, request: web.Request) -> web.StreamResponse:
-        content_type, accept = (request.headers.get(name, JSON) for name in ("Content-Type", "Accept"))
-        target, body = request.rel_url.raw_path_qs, await request.read()
-        call = Call(request.method, target, (), body, content_type, accept, self._headers)
+    async def _relay(self, request: web.Request, call: Call) -> web.StreamResponse:
         async with await self._transport.send(call, None) as upstream:
             headers = [item for item in upstream.headers.items() if item[0].lower() in ("content-type", "warning")]
             response = web.StreamResponse(status=upstream.status, headers=headers)
@@ -108,10 +116,10 @@ class Relay:
                     await response.write(chunk)
         return response
 
-    async def _relay_socket(self, request: web.Request, protocols: list[str]) -> web.StreamResponse:
+    async def _relay_socket(self, request: web.Request, call: Call, protocols: list[str]) -> web.StreamResponse:
         # Kubernetes refuses a watch without an origin.
-        options = {"protocols": protocols, "origin": self._transport.server, "metadata": self._headers}
-        async with self._transport.ws_connect(request.rel_url.raw_path_qs, **options) as upstream:
+        options = {"protocols": protocols, "origin": self._transport.server, "metadata": call.metadata}
+        async with self._transport.ws_connect(call.target, **options) as upstream:
             browser = web.WebSocketResponse(protocols=[upstream.protocol] if upstream.protocol else protocols)
             await browser.prepare(request)
             copying = [asyncio.create_task(_copy(browser, upstream)), asyncio.create_task(_copy(upstream, browser))]
