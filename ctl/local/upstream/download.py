@@ -7,7 +7,7 @@ A mirror has the layout of Kubernetes' release site:
     release/v1.33.2/bin/linux/ARCH/PROGRAM.sha256       its checksum
 
 A release is downloaded into ``VERSION.partial`` under a lock, and renamed when all programs have been verified. So a
-directory with the name of a version is complete. After an interruption, the programs that were finished are reused.
+directory with the name of a version is complete. After an interruption, programs with the right checksum are reused.
 """
 
 import fcntl
@@ -16,7 +16,7 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPException
@@ -116,9 +116,9 @@ def _download_release(directory: Path) -> None:
         print(f"Downloading Kubernetes {tag} from {split_login(url)[0]}", file=sys.stderr)
         partial = directory.with_name(f"{tag}.partial")
         partial.mkdir(exist_ok=True)
-        for name, checksum in checksums.items():
-            if not _has_checksum(partial / name, checksum):
-                _download_program(f"{url}/{name}", partial / name, checksum)
+        present = {name: _checksum_of(partial / name) for name in PROGRAMS if (partial / name).exists()}
+        for name in programs_to_download(checksums, present):
+            _download_program(f"{url}/{name}", partial / name, checksums[name])
         try:
             version = check_directory(partial).version
             if version != Version.parse(tag):
@@ -142,11 +142,14 @@ def _lock(cache: Path) -> Iterator[None]:
         yield
 
 
-def _has_checksum(path: Path, checksum: str) -> bool:
-    if not path.exists():
-        return False
+def programs_to_download(published: Mapping[str, str], present: Mapping[str, str]) -> list[str]:
+    """The programs that an interrupted download has not left intact. The arguments map names to checksums. Pure."""
+    return [name for name, checksum in published.items() if present.get(name) != checksum]
+
+
+def _checksum_of(path: Path) -> str:
     with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest() == checksum
+        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _download_program(url: str, path: Path, checksum: str) -> None:

@@ -15,7 +15,7 @@ from support.reservations import free_port
 from knarr import TemporaryCluster
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.upstream.binaries import PROGRAMS
-from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, resolve_binaries
+from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, programs_to_download, resolve_binaries
 from knarr.ctl.testkit.snapshots.metadata import Snapshot, write_metadata
 from knarr.linux.architecture import architecture
 
@@ -154,6 +154,21 @@ def test_an_interrupted_download_keeps_the_finished_programs(mirror) -> None:
     mirror.truncated = ""
     resolve_binaries("1.33")
     assert mirror.requests.count(f"{RELEASE}/kube-apiserver") == 1
+
+
+def test_only_a_program_with_the_published_checksum_is_reused() -> None:
+    published = {"intact": "1", "changed": "2", "missing": "3"}
+    assert programs_to_download(published, {"intact": "1", "changed": "1"}) == ["changed", "missing"]
+
+
+def test_a_program_that_changed_after_an_interruption_is_replaced_and_never_run(mirror, tmp_path) -> None:
+    partial = tmp_path / "cache/knarr/kubernetes" / f"linux-{architecture()}" / "v1.33.2.partial"
+    partial.mkdir(parents=True)
+    (partial / "kube-apiserver").touch(0o755)
+    (partial / "kube-apiserver").write_bytes(program("v1.33.2") + f"touch {tmp_path}/has-run\n".encode())
+    directory, _ = resolve_binaries("1.33")
+    assert (directory / "kube-apiserver").read_bytes() == program("v1.33.2")
+    assert not partial.exists() and not (tmp_path / "has-run").exists()
 
 
 def test_another_version_than_the_requested_one_is_refused(mirror) -> None:
