@@ -1,9 +1,11 @@
 """``python -m tests.check [FILE...]``: lint and unit-test these files, or by default all files changed since main.
 
 A quick check during development. It does not need root, but without root the tests of kernel features are skipped.
+It fails if no unit test imports one of the modules, because it has not tested that module then.
 """
 
-import re
+import ast
+import importlib
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -17,16 +19,27 @@ PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "
 def main() -> int:
     """Return exit status 1 if a check fails."""
     files = [Path(argument).resolve().relative_to(PROJECT) for argument in sys.argv[1:]] or changed()
-    tests = sorted({str(test.relative_to(PROJECT)) for file in files for test in tests_of(file)})
     if not files:
         print("nothing has changed since main: name a file, as in make check FILE=raftstore/config.py")
         return 0
+    return check(files)
+
+
+def check(files: list[Path]) -> int:
+    """Lint and test these files. Return 1 if that fails, or if one of them is source code without a test."""
+    selected = {file: tests_of(file) for file in files}
+    tests = sorted({str(test.relative_to(PROJECT)) for paths in selected.values() for test in paths})
     linting = [subprocess.Popen(command, cwd=PROJECT) for command in lints(files)]
     codes = [subprocess.call([sys.executable, "-m", "pytest", "-q", *tests], cwd=PROJECT)] if tests else []
-    if not tests:
-        print("no unit test belongs to", *files)
     codes += [process.wait() for process in linting]
-    return int(any(codes))
+    untested = [file for file, paths in selected.items() if not paths and _has_code(file)]
+    for file in untested:
+        print(f"FAILED: no unit test imports {file}, so it was not tested")
+    if untested:
+        print("Add a unit test, or run the tests that docs/internals/conventions.md lists for the directory.")
+    elif not tests:
+        print("no unit test belongs to", *files)
+    return int(any(codes) or bool(untested))
 
 
 def changed() -> list[Path]:
@@ -57,8 +70,7 @@ def lints(files: Iterable[Path]) -> Iterator[list[str]]:
 
 
 def tests_of(file: Path) -> list[Path]:
-    """Return the unit tests for a file: those that import the module, or else those of its directory. A test maps to
-    itself, and any other file to the tests of the docs."""
+    """Return the unit tests that import a module. A test maps to itself, and a file outside the code to the docs."""
     package = file.parts[0]
     if package == "tests":
         path = PROJECT / file
@@ -67,15 +79,43 @@ def tests_of(file: Path) -> list[Path]:
         return [path] if file.name.startswith("test_") else [path.parent]
     if package not in PACKAGES or file.suffix == ".md":
         return [UNIT / "docs"]
-    *parents, name = [part for part in _below_knarr(file).with_suffix("").parts if part != "__init__"]
-    parent = ".".join(parents)
-    module = f"{parent}.{name}" if parent else name
-    imports = re.compile(
-        rf"^\s*(from {module} import |import {module}\b|from {parent or '-'} import [^\n]*\b{name}\b)", re.MULTILINE
-    )
-    test_files = [test for test in (UNIT / package).rglob("test_*.py") if imports.search(test.read_text())]
-    directory = next(directory for directory in (UNIT / parent for parent in file.parents) if directory.is_dir())
-    return test_files or [*directory.glob("test_*.py")]
+    if package == "protos":
+        return [UNIT / "protos"]
+    if file.suffix != ".py" or not _has_code(file):
+        return []
+    parts = [part for part in _below_knarr(file).with_suffix("").parts if part != "__init__"]
+    return [test for test in sorted(UNIT.rglob("test_*.py")) if imports(test.read_text(), ".".join(parts))]
+
+
+def _has_code(file: Path) -> bool:
+    """Whether a file is a module of the product with more than a docstring."""
+    if file.parts[0] not in PACKAGES or file.suffix != ".py":
+        return False
+    statements = ast.parse((PROJECT / file).read_bytes()).body
+    return any(not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)) for node in statements)
+
+
+def imports(source: str, module: str) -> bool:
+    """Whether ``source`` imports ``module``, a name from it, or one of its names that its package exports."""
+    package = module.rpartition(".")[0]
+    if package not in source:  # saves parsing most tests
+        return False
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Import(names=names) if any(alias.name == module for alias in names):
+                return True
+            case ast.ImportFrom(module=origin) if origin == module:
+                return True
+            case ast.ImportFrom(module=origin, names=names) if origin == package:
+                if module in (_defining_module(package, alias.name) for alias in names):
+                    return True
+    return False
+
+
+def _defining_module(package: str, name: str) -> str:
+    """The module that ``from package import name`` gets the name from."""
+    exported = getattr(importlib.import_module(package), name, None)
+    return getattr(exported, "__module__", f"{package}.{name}")
 
 
 if __name__ == "__main__":
