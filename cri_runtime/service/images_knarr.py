@@ -279,6 +279,7 @@ class Images(images_pb2_grpc.ImagesServicer):
                 request.include,
                 request.path,
                 lambda text: offer(pb.Progress(status="packing", text=text)),
+                dict(request.environment),
             )
             return image.id
 

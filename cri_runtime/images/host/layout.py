@@ -68,6 +68,7 @@ class Layout:
         while todo:
             name = todo.pop()
             if name == "..":
+                self._copy(resolved, path)  # the kernel enters the directory before it leaves it
                 resolved = resolved.rpartition("/")[0]
                 continue
             current = f"{resolved}/{name}"

@@ -1,18 +1,23 @@
 """Find the shared libraries that a program loads, by the rules of ld.so(8). Unlike ldd, do not run the program.
 
 The search order for each needed name: the RPATH of the object and of those that loaded it (unless it has a RUNPATH),
-its RUNPATH, the cache of ldconfig(8), the default directories. LD_LIBRARY_PATH is ignored: the image does not set it.
+LD_LIBRARY_PATH, its RUNPATH, the cache of ldconfig(8), the default directories. Libraries are loaded breadth first, and
+a name that is already loaded is not searched again.
 """
 
 import os
+import re
 import struct
-from collections.abc import Iterable, Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.cri_runtime.images.host.elf import Elf, read_elf
 
 CACHE = Path("/etc/ld.so.cache")
+PATH_VARIABLE = "LD_LIBRARY_PATH"
+_ORIGIN = re.compile(r"\$ORIGIN\b|\$\{ORIGIN\}")
 _CACHE_MAGIC = b"glibc-ld.so.cache1.1"
 _CACHE_HEADER = struct.Struct("<20sII20x")
 _CACHE_ENTRY = struct.Struct("<iIIIQ")
@@ -34,7 +39,9 @@ class Closure:
 class Libraries:
     """The host's shared libraries. Reads the linker's cache and each file once."""
 
-    def __init__(self, cache: Path = CACHE) -> None:
+    def __init__(self, cache: Path = CACHE, library_path: str = "") -> None:
+        """``library_path`` is the value of LD_LIBRARY_PATH. Its relative directories are ignored."""
+        self.library_path = tuple(entry.rstrip("/") for entry in re.split("[:;]", library_path) if entry[:1] == "/")
         self._cache = _read_cache(cache)
         self._elf_by_path: dict[str, Elf | None] = {}
 
@@ -48,17 +55,24 @@ class Libraries:
                 self._elf_by_path[path] = None
         return self._elf_by_path[path]
 
-    def closure(self, objects: Iterable[str], extra: Iterable[str] = ()) -> Closure:
+    def closure(self, objects: Iterable[str], extra: Iterable[str] = (), program: str = "") -> Closure:
         """Everything that ``objects`` (absolute paths) load, including themselves and their dynamic linkers.
 
         ``extra`` are names of libraries that they open at run time. These are not reported if they are missing.
+        ``program`` is the one that opens the objects, if they are plugins. They can use its libraries and its RPATH.
         """
-        search = _Search(self)
+        processes = []
         for path in objects:
-            search.load(os.path.realpath(path), path, ())
-        for name in extra:
-            search.load_optional(name)
-        return Closure(frozenset(search.paths), tuple(search.missing), search.used_cache)
+            process = _Process(self, program or path)
+            process.open(path)
+            processes.append(process)
+        if processes:
+            processes[0].open_optional(extra)
+        return Closure(
+            frozenset(path for process in processes for path in process.paths),
+            tuple(pair for process in processes for pair in process.missing),
+            any(process.used_cache for process in processes),
+        )
 
     def find(self, name: str, loader: Elf, directories: Iterable[str]) -> tuple[str, bool] | None:
         """The file that an object like ``loader`` loads for ``name``, and whether only the cache lists it."""
@@ -80,46 +94,71 @@ class Libraries:
         return candidate is not None and (candidate.bits, candidate.machine) == (loader.bits, loader.machine)
 
 
-class _Search:
-    def __init__(self, libraries: Libraries) -> None:
+class _Process:
+    """The objects that the dynamic linker loads into one process."""
+
+    def __init__(self, libraries: Libraries, program: str) -> None:
         self._libraries = libraries
         self.paths: set[str] = set()
         self.missing: list[tuple[str, str]] = []
         self.used_cache = False
-        self._first: Elf | None = None
+        self._names: set[str] = set()
+        self._real_paths: set[str] = set()
+        self._program = libraries.elf(program)
+        real = os.path.realpath(program)
+        self._rpath = _rpath_of(self._program, real) if self._program else ()
+        if self._program:
+            self.paths.add(program)
+            self._load(real, ())  # only for the program does $ORIGIN follow symbolic links
 
-    def load(self, real: str, path: str, inherited: tuple[str, ...]) -> None:
-        """Add an object and, depth first, the libraries that it needs. ``inherited``: the RPATHs of its loaders."""
-        elf = self._libraries.elf(path)
-        if elf is None or path in self.paths:
-            return
-        self.paths.add(path)
-        self._first = self._first or elf
-        if elf.interpreter:
-            self.paths.add(elf.interpreter)
-        rpath = () if elf.runpath else (*_expand(elf.rpath, real), *inherited)
+    def open(self, path: str) -> None:
+        """Add an object that the program opens."""
+        self._load(path, self._rpath)
+
+    def open_optional(self, names: Iterable[str]) -> None:
+        """Add those of the libraries that the host has."""
+        for name in names:
+            if self._program and (path := self._find(name, self._program, self._libraries.library_path)):
+                self.open(path)
+
+    def _load(self, first: str, rpath: tuple[str, ...]) -> None:
+        """Add an object and the libraries that it needs. ``rpath``: the RPATHs of its loaders."""
+        queue = deque([(first, rpath)])
+        while queue:
+            path, inherited = queue.popleft()
+            elf, real = self._libraries.elf(path), os.path.realpath(path)
+            if elf is None:
+                continue
+            self.paths.add(path)
+            if real in self._real_paths:
+                continue
+            self._real_paths.add(real)
+            if elf.interpreter:
+                self.paths.add(elf.interpreter)
+            rpath = (*_rpath_of(elf, path), *inherited)
+            queue.extend((library, rpath) for library in self._find_needed(path, elf, rpath))
+
+    def _find_needed(self, path: str, elf: Elf, rpath: tuple[str, ...]) -> Iterator[str]:
+        directories = (*(() if elf.runpath else rpath), *self._libraries.library_path, *_expand(elf.runpath, path))
         for name in elf.needed:
-            self._load_needed(name, path, elf, (*rpath, *_expand(elf.runpath, real)), rpath)
+            if name in self._names:
+                continue
+            library = self._find(_expand_origin(name, path), elf, directories)
+            if library is None:
+                self.missing.append((name, path))
+                continue
+            self._names.add(name.rpartition("/")[2])
+            yield library
 
-    def _load_needed(
-        self, name: str, path: str, elf: Elf, directories: tuple[str, ...], rpath: tuple[str, ...]
-    ) -> None:
+    def _find(self, name: str, loader: Elf, directories: Sequence[str]) -> str | None:
         if "/" in name:
-            library: tuple[str, bool] | None = (name, False) if self._libraries.elf(name) else None
-        else:
-            library = self._libraries.find(name, elf, directories)
-        if library is None:
-            self.missing.append((name, path))
-            return
-        self.used_cache |= library[1]
-        self.load(os.path.realpath(library[0]), library[0], rpath)
-
-    def load_optional(self, name: str) -> None:
-        """Add a library if the host has it."""
-        library = self._libraries.find(name, self._first, ()) if self._first else None
-        if library is not None:
-            self.used_cache |= library[1]
-            self.load(os.path.realpath(library[0]), library[0], ())
+            return name if name.startswith("/") and self._libraries.elf(name) else None
+        found = self._libraries.find(name, loader, directories)
+        if found is None:
+            return None
+        path, needs_cache = found
+        self.used_cache |= needs_cache
+        return path
 
 
 def default_directories(elf: Elf) -> tuple[str, ...]:
@@ -129,10 +168,18 @@ def default_directories(elf: Elf) -> tuple[str, ...]:
     return (*multiarch, *_DEFAULT_DIRECTORIES)
 
 
-def _expand(directories: tuple[str, ...], real: str) -> tuple[str, ...]:
-    origin = os.path.dirname(real)  # noqa: PTH120
-    expanded = (d.replace("${ORIGIN}", origin).replace("$ORIGIN", origin) for d in directories)
-    return tuple(os.path.normpath(d) for d in expanded if d.startswith("/"))
+def _rpath_of(elf: Elf, path: str) -> tuple[str, ...]:
+    return () if elf.runpath else _expand(elf.rpath, path)
+
+
+def _expand(directories: tuple[str, ...], path: str) -> tuple[str, ...]:
+    """The absolute directories of an object's search path. ``..`` stays, because it may follow a symbolic link."""
+    expanded = (_expand_origin(directory, path) for directory in directories)
+    return tuple(directory for directory in expanded if directory.startswith("/"))
+
+
+def _expand_origin(text: str, path: str) -> str:
+    return _ORIGIN.sub(lambda _: path.rpartition("/")[0], text)
 
 
 def _read_cache(path: Path) -> dict[str, list[str]]:

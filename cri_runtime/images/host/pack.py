@@ -2,15 +2,16 @@
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.errors import HostProgramError
+from knarr.cri_runtime.images.host import certificates
 from knarr.cri_runtime.images.host.layout import Directory, Layout, Link, Text, write
-from knarr.cri_runtime.images.host.libraries import CACHE, Libraries
+from knarr.cri_runtime.images.host.libraries import CACHE, PATH_VARIABLE, Libraries
 from knarr.cri_runtime.images.host.programs import (
     DEFAULT_PATH,
     Program,
@@ -30,9 +31,16 @@ from knarr.cri_runtime.images.storage.store import ImageStore
 
 _DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
 """Libraries that others open by name at run time."""
+_TERMINFO = tuple(
+    f"{directory}/terminfo/{name[0]}/{name}"
+    for directory in ("/lib", "/usr/share")
+    for name in ("xterm", "xterm-256color", "linux", "vt100", "screen", "dumb")
+)
 _DATA = {
-    "libtinfo": tuple(f"/lib/terminfo/{t[0]}/{t}" for t in ("xterm", "xterm-256color", "linux", "vt100", "screen")),
+    "libtinfo": _TERMINFO,
+    "python": _TERMINFO,  # python-build-standalone links ncurses statically
     "libssl": ("/etc/ssl/certs/ca-certificates.crt",),
+    "libgnutls": ("/etc/ssl/certs/ca-certificates.crt",),
     "node": ("/usr/share/nodejs/cjs-module-lexer", "/usr/share/nodejs/undici", "/usr/share/nodejs/acorn"),
 }
 """Files that libraries and programs read, by the prefix of their names. Files that do not exist are skipped."""
@@ -47,21 +55,25 @@ _NSSWITCH = b"passwd: files\ngroup: files\nhosts: files dns\n"
 
 @dataclass(frozen=True)
 class Plan:
-    """The files to pack, and the programs that were found."""
+    """The files to pack, the programs that were found, and the variables that they need."""
 
     layout: Layout
     programs: tuple[Program, ...]
+    variables: Mapping[str, str]
 
 
-def plan_image(programs: Sequence[str], include: Sequence[str] = (), search: str = "") -> Plan:
+def plan_image(
+    programs: Sequence[str], include: Sequence[str] = (), search: str = "", environment: Mapping[str, str] | None = None
+) -> Plan:
     """Find everything that the programs load. Only reads the host. Raises HostProgramError.
 
-    A shell and tar are included if the host has them.
+    A shell and tar are included if the host has them. Of the caller's ``environment``, only LD_LIBRARY_PATH,
+    SSL_CERT_FILE and SSL_CERT_DIR are used.
     """
     if not programs and not include:
         raise HostProgramError("specify a program to pack, for example python3")
     paths = [find_program(name, search) for name in programs]
-    packer = _Packer(search)
+    packer = _Packer(search, environment or {})
     for program in paths:
         packer.add_program(program)
     packer.add_objects([path for path in _COMPANIONS if os.path.exists(path)])  # noqa: PTH110
@@ -71,14 +83,19 @@ def plan_image(programs: Sequence[str], include: Sequence[str] = (), search: str
         if program.name == "busybox":
             packer.add_applets(program)
     packer.finish()
-    return Plan(packer.layout, tuple(paths))
+    return Plan(packer.layout, tuple(paths), packer.variables())
 
 
 class _Packer:
-    def __init__(self, search: str) -> None:
+    def __init__(self, search: str, environment: Mapping[str, str]) -> None:
         self.layout = Layout()
-        self._libraries = Libraries()
+        library_path = environment.get(PATH_VARIABLE, "")
+        self._libraries = Libraries(library_path=library_path)
         self._search = search
+        self._query_environment = {"PATH": search or DEFAULT_PATH, PATH_VARIABLE: library_path}
+        self._callers_store = certificates.store_of_environment(environment)
+        self._trust_stores: set[certificates.TrustStore] = set()
+        self._objects: set[str] = set()
         self._scripts: set[str] = set()
         for path in ("/dev", "/proc", "/sys", "/run", "/var", "/etc"):
             self.layout.put(path, Directory())
@@ -92,10 +109,11 @@ class _Packer:
         """
         path = program.path
         if is_python(program):
-            home = query_python(program, self._search)
+            home = query_python(program, self._query_environment)
             path = home.program
             modules = [*add_python(self.layout, home, self._libraries)]
-            self.add_objects([path, *modules], strict=False, optional=MANYLINUX_LIBRARIES)
+            self.add_objects([path, *modules], strict=False, optional=MANYLINUX_LIBRARIES, program=path)
+            self._add_trust_store(home.trust_store)
             alias = Path(path).with_name("python3")  # which scripts and virtual environments name
             if alias.exists() and alias.samefile(path):
                 self.layout.add(str(alias))
@@ -107,25 +125,34 @@ class _Packer:
     def add_applets(self, busybox: Program) -> None:
         """Add a link for each BusyBox applet, unless the image already has a file with that name."""
         real = Path(busybox.path).resolve()
-        for name in applets_of(busybox):
+        for name in applets_of(busybox, self._query_environment):
             self.layout.put(str(real.with_name(name)), Link(real.name))
 
-    def add_objects(self, paths: Sequence[str], strict: bool = True, optional: Sequence[str] = ()) -> None:
+    def add_objects(
+        self, paths: Sequence[str], strict: bool = True, optional: Sequence[str] = (), program: str = ""
+    ) -> None:
         """Add files with the libraries that they load, and those of the ``optional`` libraries that the host has.
 
-        If ``strict``, raise HostProgramError for a missing library.
+        If ``strict``, raise HostProgramError for a missing library. ``program`` opens the files, if they are plugins.
         """
         for path in paths:
             real = self.layout.add(path)
             if self._libraries.elf(real) is None:
                 self._add_interpreter(real)
-        closure = self._libraries.closure(paths, (*_DLOPENED["libc.so.6"], *optional))
+        closure = self._libraries.closure(paths, (*_DLOPENED["libc.so.6"], *optional), program)
         if closure.missing and strict:
             name, needed_by = closure.missing[0]
-            raise HostProgramError(f"{needed_by} needs the library {name}, which is not on this host")
-        for path in sorted(closure.paths):
+            raise HostProgramError(
+                f"{needed_by} needs the library {name}, which is not on this host: "
+                f"install it, or add its directory to {PATH_VARIABLE}"
+            )
+        for path in sorted(closure.paths - self._objects):
+            name = path.rpartition("/")[2]
             self.layout.add(path)
-            self._add_data(os.path.basename(path))  # noqa: PTH119
+            self._add_data(name)
+            if name.startswith("libcrypto."):
+                self._add_trust_store(certificates.store_of_library(path))
+        self._objects |= closure.paths
         if closure.used_cache:
             self.layout.add(str(CACHE))
 
@@ -146,6 +173,23 @@ class _Packer:
         self.layout.put("/etc/nsswitch.conf", Text(_NSSWITCH))
         self.layout.put("/root", Directory(0o700))
         self.layout.put("/var/tmp", Directory(0o1777))
+
+    def variables(self) -> dict[str, str]:
+        """The caller's variables that the packed programs need. LD_LIBRARY_PATH has only the directories in use."""
+        used = {path.rpartition("/")[0] for path in self._objects}
+        variables = {PATH_VARIABLE: ":".join(entry for entry in self._libraries.library_path if entry in used)}
+        if self._trust_stores:
+            variables[certificates.FILE_VARIABLE] = self._callers_store.file
+            variables[certificates.DIRECTORY_VARIABLE] = self._callers_store.directories
+        return {name: value for name, value in variables.items() if value}
+
+    def _add_trust_store(self, default: certificates.TrustStore) -> None:
+        """Add the certificates of an OpenSSL, and those that the caller's variables name."""
+        for store in (default, self._callers_store):
+            if store not in self._trust_stores:
+                self._trust_stores.add(store)
+                for path in store.paths():
+                    self.layout.add(path)
 
     def _add_interpreter(self, script: str) -> None:
         words = interpreter_of(script)
@@ -178,13 +222,14 @@ async def from_host(
     include: Sequence[str] = (),
     search: str = "",
     report: Callable[[str], None] = lambda text: None,
+    environment: Mapping[str, str] | None = None,
 ) -> Image:
     """Create an image from programs of this host and add it as ``tag``. The same host gives the same image.
 
     The first program is the image's command. Raises HostProgramError, InvalidReference, OSError.
     """
     name = str(normalize(tag))
-    plan = await asyncio.to_thread(plan_image, programs, include, search)
+    plan = await asyncio.to_thread(plan_image, programs, include, search, environment)
     report(f"packing {len(plan.layout.nodes)} files")
     async with store.holding():
         layer, newest = await in_thread(_write_layer, store, plan.layout)
@@ -205,7 +250,7 @@ def _config(plan: Plan, diff_id: Digest, newest: int) -> ImageConfig:
         os=host.os,
         architecture=host.architecture,
         created=created,
-        env=(f"PATH={DEFAULT_PATH}",),
+        env=(f"PATH={DEFAULT_PATH}", *(f"{name}={value}" for name, value in plan.variables.items())),
         cmd=(plan.programs[0].name,) if plan.programs else (_SHELL,),
         diff_ids=(diff_id,),
         history=(HistoryEntry(created, f"from-host {names}".strip()),),

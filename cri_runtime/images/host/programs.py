@@ -5,19 +5,26 @@ import os
 import re
 import shutil
 import subprocess
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.cri_runtime.images.errors import HostProgramError
+from knarr.cri_runtime.images.host.certificates import TrustStore
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-_PYTHON = re.compile(r"python(?:\d+(?:\.\d+)?)?\Z")
+_PYTHON = re.compile(r"python(?:\d+(?:\.\d+)?t?)?\Z")
 _QUERY_TIMEOUT_S = 30.0
 _SHEBANG_BYTES_MAX = 256
 _QUERY_SCRIPT = """
 import json, os, sys
+try:
+    import _ssl
+    trusted = _ssl.get_default_verify_paths()[1::2]
+except ImportError:
+    trusted = ["", ""]
 print(json.dumps({"program": sys._base_executable or sys.executable, "library": os.path.dirname(os.__file__),
-                  "path": sys.path, "tag": sys.implementation.cache_tag}))
+                  "path": sys.path, "tag": sys.implementation.cache_tag, "trusted": trusted}))
 """
 
 
@@ -39,6 +46,8 @@ class PythonHome:
     search_path: tuple[str, ...]
     cache_tag: str
     """``cpython-311``: the middle part of the names of compiled modules."""
+    trust_store: TrustStore
+    """The default paths of its OpenSSL, which may be linked statically."""
 
 
 def find_program(name: str, search: str) -> Program:
@@ -57,15 +66,15 @@ def is_python(program: Program) -> bool:
     return _PYTHON.match(program.name) is not None
 
 
-def query_python(program: Program, search: str) -> PythonHome:
+def query_python(program: Program, environment: Mapping[str, str]) -> PythonHome:
     """Run the interpreter to find its real paths: it may be a venv's link or a version manager's shim.
 
-    It runs isolated from the environment and from installed packages. Raises HostProgramError.
+    It gets only ``environment`` and HOME, and imports no installed package. Raises HostProgramError.
     """
     try:
         result = subprocess.run(
             [program.path, "-I", "-S", "-c", _QUERY_SCRIPT],
-            env={"PATH": search or DEFAULT_PATH, "HOME": os.environ.get("HOME", "/root")},
+            env={**environment, "HOME": os.environ.get("HOME", "/root")},
             cwd="/",
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -74,18 +83,20 @@ def query_python(program: Program, search: str) -> PythonHome:
             check=True,
         )
         info = json.loads(result.stdout)
-        return PythonHome(info["program"], info["library"], tuple(info["path"]), info["tag"])
+        trust_store = TrustStore(*info["trusted"])
+        return PythonHome(info["program"], info["library"], tuple(info["path"]), info["tag"], trust_store)
     except subprocess.CalledProcessError as err:
         lines = err.stderr.strip().splitlines() or [f"exit code {err.returncode}"]
-        raise HostProgramError(f"cannot determine the library path of {program.path}: {lines[-1]}") from err
+        remedy = "check that it starts in your shell, with LD_LIBRARY_PATH if it needs that"
+        raise HostProgramError(f"cannot determine the library path of {program.path}: {lines[-1]}; {remedy}") from err
     except (OSError, subprocess.TimeoutExpired, ValueError, KeyError) as err:
         raise HostProgramError(f"cannot determine the library path of {program.path}: {err}") from err
 
 
-def applets_of(busybox: Program) -> list[str]:
+def applets_of(busybox: Program, environment: Mapping[str, str]) -> list[str]:
     """The names of a BusyBox's applets. Raises HostProgramError if it does not list them."""
     try:
-        result = subprocess.run([busybox.path, "--list"], capture_output=True, text=True, check=True)
+        result = subprocess.run([busybox.path, "--list"], env=environment, capture_output=True, text=True, check=True)
     except (OSError, subprocess.CalledProcessError) as err:
         raise HostProgramError(f"cannot list the applets of {busybox.path}: {err}") from err
     return result.stdout.split()

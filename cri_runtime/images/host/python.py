@@ -57,7 +57,7 @@ def _should_include(directory: str, name: str, home: PythonHome, libraries: Libr
     if directory.endswith("/__pycache__"):
         return _is_usable_bytecode(directory, name, home)
     if name.endswith(".so"):
-        return not libraries.closure([f"{directory}/{name}"]).missing
+        return not libraries.closure([f"{directory}/{name}"], program=home.program).missing
     return True
 
 

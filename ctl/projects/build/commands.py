@@ -409,6 +409,11 @@ def _requests(start: "BuildStart", chunks: Iterator[bytes]) -> "Iterator[BuildRe
         yield pb.BuildRequest(context=data)
 
 
+def _absolute_paths(variable: str) -> str:
+    """The value of a variable in the format of PATH, for a process with another working directory."""
+    return ":".join(str(Path(entry).absolute()) for entry in os.environ.get(variable, "").split(":") if entry)
+
+
 @image_command("from-host", short_help="Create an image from programs on this host.")
 async def from_host(
     images: "ImagesStub",
@@ -422,19 +427,21 @@ async def from_host(
     """Create an image from programs on this host, without a registry.
 
     Copies each PROGRAM, the shared libraries it loads and, for Python, the standard library. A shell and tar are also
-    included. The image is named by --tag and runs the first PROGRAM.
+    included, and the CA certificates that OpenSSL trusts. If a PROGRAM depends on your LD_LIBRARY_PATH, SSL_CERT_FILE
+    or SSL_CERT_DIR, the image sets them too. The image is named by --tag and runs the first PROGRAM.
 
     \b
         ctl image from-host python3 --tag python:host
-        ctl image from-host curl --tag curl:host --include /etc/ssl/certs
+        ctl image from-host curl --tag curl:host --include /etc/services
     """
     from knarr.ctl.lib.console.spinner import spinner
 
     request = pb.FromHostRequest(
-        programs=programs,
+        programs=[str(Path(name).absolute()) if "/" in name else name for name in programs],
         tag=tag,
         include=[str(Path(path).absolute()) for path in include],
         path=os.environ.get("PATH", ""),
+        environment={name: _absolute_paths(name) for name in ("LD_LIBRARY_PATH", "SSL_CERT_FILE", "SSL_CERT_DIR")},
     )
     result = ""
     with spinner(f"Creating {tag}"):

@@ -1,9 +1,11 @@
-"""Images of the host's programs: the closure against ldd, and programs that start in it. Needs root for chroot."""
+"""Images of the host's programs: the closure against ldd, and programs that start in it. Needs root for that."""
 
+import asyncio
 import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,7 @@ from knarr.cri_runtime.images.errors import HostProgramError, InvalidReference
 from knarr.cri_runtime.images.host.layout import Directory, HostFile, Layout, Link
 from knarr.cri_runtime.images.host.libraries import Libraries
 from knarr.cri_runtime.images.host.pack import from_host, plan_image
+from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
 
 pytestmark = pytest.mark.slow
@@ -113,8 +116,8 @@ async def test_python_starts_in_its_image(store: ImageStore, program: str) -> No
     image = await from_host(store, [program], "python:host", search=os.environ["PATH"])
     (root,) = await store.lower_dirs(image.id)
     name = Path(program).name
-    for command in (["chroot", str(root), name, "-c", MODULES], ["chroot", str(root), "/bin/sh", "-c", f"{name} -V"]):
-        result = run_bare(command)
+    for command in ([name, "-c", MODULES], ["/bin/sh", "-c", f"{name} -V"]):
+        result = await run_in_image(store, image, *command)
         assert result.returncode == 0, result.stderr
     assert image.config.cmd == (name,)
     assert not list(root.rglob("site-packages/*"))
@@ -133,3 +136,114 @@ def test_a_python_image_has_the_libraries_that_manylinux_wheels_link_to() -> Non
     for name in ("libpthread.so.0", "libdl.so.2", "librt.so.1", "libutil.so.1", "libresolv.so.2", "libstdc++.so.6"):
         is_on_host = subprocess.run([sys.executable, "-Sc", f"import ctypes; ctypes.CDLL({name!r})"]).returncode == 0
         assert (name in packed) == is_on_host, name
+
+
+def compile_object(output: Path, *flags: str) -> str:
+    """Build a program, or a library if the name says so, that needs every library in ``flags``."""
+    if shutil.which("cc") is None:
+        pytest.skip("no C compiler")
+    output.parent.mkdir(parents=True, exist_ok=True)
+    kind = ["-shared"] if output.suffix == ".so" else []
+    command = ["cc", *kind, "-o", str(output), "-xc", "-", "-Wl,--no-as-needed", *flags]
+    subprocess.run(command, input="int main(void){return 0;}", text=True, check=True)
+    return str(output)
+
+
+def needs_by_origin(top: Path) -> dict[str, str]:
+    """As in python-build-standalone."""
+    compile_object(top / "lib/liba.so", "-Wl,-soname,$ORIGIN/../lib/liba.so")
+    compile_object(top / "bin/prog", f"-L{top}/lib", "-la")
+    return {}
+
+
+def needs_by_variable(top: Path) -> dict[str, str]:
+    """The variable also takes precedence over the RUNPATH."""
+    compile_object(top / "lib/liba.so"), compile_object(top / "other/liba.so")
+    compile_object(top / "bin/prog", f"-L{top}/lib", "-la", f"-Wl,--enable-new-dtags,-rpath,{top}/other")
+    return {"LD_LIBRARY_PATH": f"{top}/unused:{top}/lib/"}
+
+
+def needs_a_loaded_library(top: Path) -> dict[str, str]:
+    """liba has no search path for libb, which the program has loaded."""
+    compile_object(top / "lib/libb.so"), compile_object(top / "lib/liba.so", f"-L{top}/lib", "-lb")
+    compile_object(top / "bin/prog", f"-L{top}/lib", "-la", "-lb", "-Wl,--enable-new-dtags,-rpath,${ORIGIN}/../lib")
+    return {}
+
+
+def needs_beside_a_link(top: Path) -> dict[str, str]:
+    """The $ORIGIN of a library is the directory of its link. The search path leads through an empty directory."""
+    compile_object(top / "lib/libb.so")
+    compile_object(top / "store/liba.so", f"-L{top}/lib", "-lb", "-Wl,--enable-new-dtags,-rpath,$ORIGIN")
+    (top / "lib/liba.so").symlink_to("../store/liba.so")
+    (top / "empty").mkdir()
+    search = f"-Wl,--enable-new-dtags,-rpath,{top}/empty/../lib,-rpath-link,{top}/lib"
+    compile_object(top / "bin/prog", f"-L{top}/lib", "-la", search)
+    return {}
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("build", [needs_by_origin, needs_by_variable, needs_a_loaded_library, needs_beside_a_link])
+async def test_a_program_that_starts_on_the_host_starts_in_its_image(
+    store: ImageStore, tmp_path: Path, build: Callable[[Path], dict[str, str]]
+) -> None:
+    environment = build(tmp_path / "top")
+    program = str(tmp_path / "top/bin/prog")
+    check_on_host([program], environment)
+    image = await from_host(store, [program], "prog", environment={**environment, "SSL_CERT_FILE": "/etc/passwd"})
+    result = await run_in_image(store, image, "prog")
+    assert result.returncode == 0, result.stderr
+    assert image.config.env[1:] == ((f"LD_LIBRARY_PATH={tmp_path}/top/lib",) if environment else ())
+
+
+def check_on_host(command: list[str], environment: dict[str, str]) -> None:
+    subprocess.run(command, env=environment, check=True, capture_output=True)
+
+
+async def run_in_image(store: ImageStore, image: Image, *command: str) -> subprocess.CompletedProcess[str]:
+    """Run a command with the image's files and variables. The dynamic linker needs /proc for $ORIGIN."""
+    (root,) = await store.lower_dirs(image.id)
+    enter = [shutil.which("unshare"), "--mount-proc", f"--root={root}"]
+    variables = dict(pair.split("=", 1) for pair in image.config.env)
+    return await asyncio.to_thread(subprocess.run, [*enter, *command], env=variables, capture_output=True, text=True)
+
+
+TRUSTED = """
+import os, ssl
+paths = ssl.get_default_verify_paths()
+context = ssl.create_default_context()
+for name in os.listdir(paths.capath) if paths.capath else ():
+    if name.endswith(".0") and os.path.exists(f"{paths.capath}/{name}"):
+        context.load_verify_locations(f"{paths.capath}/{name}")
+print(sorted(certificate["serialNumber"] for certificate in context.get_ca_certs()))
+"""
+
+
+@pytest.mark.root
+async def test_python_trusts_the_same_authorities_as_on_the_host(store: ImageStore) -> None:
+    expected = run_bare([sys.executable, "-c", TRUSTED]).stdout
+    if expected == "[]\n":
+        pytest.skip("this Python trusts no CA")
+    image = await from_host(store, [sys.executable], "python:host")
+    assert (await run_in_image(store, image, *image.config.cmd, "-c", TRUSTED)).stdout == expected != ""
+
+
+@pytest.mark.root
+@pytest.mark.needs("openssl")
+@pytest.mark.parametrize("variable", ["", "SSL_CERT_FILE", "SSL_CERT_DIR"])
+async def test_openssl_trusts_the_same_authorities_as_for_the_caller(
+    store: ImageStore, tmp_path: Path, variable: str
+) -> None:
+    own = tmp_path / "own"
+    own.mkdir()
+    create = "openssl req -x509 -newkey ed25519 -nodes -keyout ca.key -out ca.pem -subj /CN=own && openssl rehash ."
+    check_on_host(["sh", "-c", f"cd {own} && {create}"], BARE)
+    public = next(Path("/etc/ssl/certs").glob("*.0"))
+    shutil.copy(own / "ca.pem" if variable else public, tmp_path / "subject.pem")
+    environment = {variable: str(own / "ca.pem" if variable == "SSL_CERT_FILE" else own)} if variable else {}
+    verify = [str(shutil.which("openssl")), "verify", "-no_check_time", str(tmp_path / "subject.pem")]
+    check_on_host(verify, environment)
+    image = await from_host(store, verify[:1], "openssl", verify[-1:], environment=environment)
+    result = await run_in_image(store, image, *verify)
+    assert result.returncode == 0, result.stderr
+    (root,) = await store.lower_dirs(image.id)
+    assert not list(root.rglob("*.key"))
