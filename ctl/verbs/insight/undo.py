@@ -1,11 +1,12 @@
 """``ctl undo``: reverts the last change to an object, or everything that the last command changed."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.codec import from_json, to_json
+from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_message, message_type
 from knarr.control.client import Client, errors
 from knarr.control.commands.messages import format_name
@@ -39,14 +40,25 @@ ATTEMPTS = 5
 
 @dataclass(frozen=True)
 class UndoPlan:
-    """The write that undoes a change: it replaces ``current`` with ``desired``, one of which may be None."""
+    """The write that undoes a change: it replaces ``current`` with ``desired``, which are None for no object."""
 
     title: str
     current: Any | None
     desired: Any
+    versions: frozenset[str]
+    """The writes that it reverts."""
+
+    @property
+    def outcome(self) -> str:
+        """What has happened to the object after the write."""
+        if self.current is None:
+            return "unchanged" if self.desired is None else "created"
+        return "deleted" if self.desired is None else "reverted"
 
     def print_changes(self) -> None:
         """Print what the write changes."""
+        if self.current is None and self.desired is None:
+            return cli.echo(f"{self.title}: nothing to undo, since it was deleted later")
         if self.desired is None:
             return cli.echo(f"{self.title}: delete it, since the change created it")
         if self.current is None:
@@ -80,15 +92,9 @@ async def undo(
         plan.print_changes()
     if not yes and not _confirm():
         raise Failure(1)
-    for (ref, versions), plan in zip(targets, plans, strict=True):
-        await _execute(client, ref, versions, plan)
-        if plan.desired is None:
-            outcome = "deleted"
-        elif plan.current is None:
-            outcome = "created"
-        else:
-            outcome = "reverted"
-        cli.echo(f"{plan.title} {outcome}")
+    for (ref, _), plan in zip(targets, plans, strict=True):
+        executed = await _execute(client, ref, plan)
+        cli.echo(f"{plan.title} {executed.outcome}")
 
 
 def _confirm() -> bool:
@@ -139,11 +145,18 @@ async def _wait_for_authors(client: Client, refs: Sequence[pb.ObjectRef]) -> Non
             time.sleep(POLL_S)  # noqa: ASYNC251 - there is no event loop
 
 
-async def _plan(client: Client, ref: pb.ObjectRef, versions: set[str]) -> UndoPlan:
-    """Plan how to revert the writes ``versions`` of an object, or its last change if empty. Raises CtlError."""
+async def _plan(client: Client, ref: pb.ObjectRef, versions: Set[str]) -> UndoPlan:
     kind = by_message(message_type(ref.api_version, ref.kind))  # also asks for custom kinds
-    title = format_name(kind, ref.name)
-    past = (await client.history(pb.HistoryRequest(object=ref, limit=VERSIONS, with_objects=True))).versions[::-1]
+    history = await client.history(pb.HistoryRequest(object=ref, limit=VERSIONS, with_objects=True))
+    return plan_undo(kind, ref.name, history.versions[::-1], versions)
+
+
+def plan_undo(kind: Kind, name: str, past: Sequence[pb.Version], versions: Set[str]) -> UndoPlan:
+    """Plan how to revert the writes ``versions`` of an object, or its last change if there are none. Pure.
+
+    ``past`` is its history, oldest first. Raises CtlError.
+    """
+    title = format_name(kind, name)
     states = [None if v.verb == "delete" else kind.message.FromString(v.content.value) for v in past]
     if versions:
         indexes = [at for at, version in enumerate(past) if version.resource_version in versions]
@@ -151,11 +164,14 @@ async def _plan(client: Client, ref: pb.ObjectRef, versions: set[str]) -> UndoPl
         indexes = [at for at in range(len(past)) if _is_change(past, states, at)][-1:]
     if not indexes or (indexes[0] == 0 and past[0].verb != "create"):
         raise CtlError(f"{title}: there is no change to undo in the retained history")
+    reverted = frozenset(past[at].resource_version for at in indexes)
     before, after, now = states[indexes[0] - 1] if indexes[0] else None, states[indexes[-1]], states[-1]
     if now is None:
+        if after is not None and not after.metadata.HasField("deletionTimestamp"):  # a later change has deleted it
+            return UndoPlan(title, None, None, reverted)
         last = next(state for state in reversed(states) if state is not None)
-        return UndoPlan(title, None, _recreate(title, last))
-    if after is None:
+        return UndoPlan(title, None, _recreate(title, last), reverted)
+    if after is None or after.metadata.uid != now.metadata.uid:
         raise CtlError(f"{title} was deleted, but there is a new one of this name: delete that first")
     if now.metadata.HasField("deletionTimestamp"):
         raise CtlError(f"{title} is being deleted, which cannot be stopped: undo it when it is gone")
@@ -165,12 +181,12 @@ async def _plan(client: Client, ref: pb.ObjectRef, versions: set[str]) -> UndoPl
             raise CtlError(
                 f"{title} was changed by {author_of(later[-1])} after it was created: 'ctl delete' deletes it"
             )
-        return UndoPlan(title, now, None)
+        return UndoPlan(title, now, None, reverted)
     try:
         data = revert_change(to_json(before), to_json(after), to_json(now))
     except RevertConflict as err:
         raise CtlError(f"{title}: a later change to {err} would be lost: use 'ctl edit' instead") from err
-    return UndoPlan(title, now, from_json(data, kind.message))
+    return UndoPlan(title, now, from_json(data, kind.message), reverted)
 
 
 def _is_change(past: Sequence[pb.Version], states: Sequence[Any], at: int) -> bool:
@@ -193,19 +209,25 @@ def _recreate(title: str, last: "ApiObject") -> "ApiObject":
     return recreated
 
 
-async def _execute(client: Client, ref: pb.ObjectRef, versions: set[str], plan: UndoPlan) -> None:
-    """Write, with the resource version that the plan is based on. Plans again after a conflict."""
+async def _execute(client: Client, ref: pb.ObjectRef, plan: UndoPlan) -> UndoPlan:
+    """Write, with the resource version that the plan is based on, and return the plan that was executed.
+
+    After a conflict, it plans again for the writes that the user has confirmed, which are no longer the last change.
+    """
     for _ in range(ATTEMPTS):
         try:
-            if plan.current is None:
-                await client.create(plan.desired)
-            elif plan.desired is None:
-                meta = plan.current.metadata
-                preconditions = {"uid": meta.uid, "resource_version": meta.resourceVersion}
-                await client.delete(type(plan.current), meta.name, namespace=meta.namespace, **preconditions)
-            else:
-                await client.update(plan.desired)
-            return
+            await _write(client, plan)
         except errors.Conflict:
-            plan = await _plan(client, ref, versions)
+            plan = await _plan(client, ref, plan.versions)
+        else:
+            return plan
     raise CtlError(f"{plan.title} keeps changing: try again")
+
+
+async def _write(client: Client, plan: UndoPlan) -> None:
+    if plan.desired is not None:
+        await (client.create if plan.current is None else client.update)(plan.desired)
+    elif plan.current is not None:
+        meta = plan.current.metadata
+        preconditions = {"uid": meta.uid, "resource_version": meta.resourceVersion}
+        await client.delete(type(plan.current), meta.name, namespace=meta.namespace, **preconditions)

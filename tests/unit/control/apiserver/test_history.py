@@ -123,7 +123,7 @@ async def test_undo_preserves_concurrent_changes(client: Client) -> None:
     plan = await undo._plan(client, REF, {last})
     assert changes(plan.current, plan.desired) == ["data.a: 2 → 1"]
     await client.patch(ConfigMap, "past", {"data": {"b": "3"}}, namespace="default")
-    await undo._execute(client, REF, {last}, plan)
+    await undo._execute(client, REF, plan)
     assert dict((await client.get(ConfigMap, "past", "default")).data) == {"a": "1", "b": "3"}
     await client.patch(ConfigMap, "past", {"data": {"a": "4"}}, namespace="default")
     with pytest.raises(CtlError, match=r"a later change to data.a would be lost"):
