@@ -101,12 +101,31 @@ async def apply(
 
 
 async def _recreate(client: Client, manifest: Manifest, rules: Deletion) -> Any:
-    """Delete an object, create it again, and return the new one."""
+    """Delete an object, create it again, and return the new one. If that is rejected, restore the old one."""
     obj = manifest.obj
+    try:
+        original = await client.get(type(obj), obj.metadata.name, obj.metadata.namespace)
+    except errors.NotFound:
+        original = None
     await rules.delete(client, obj, waits=True)
     obj.metadata.resourceVersion = ""
     set_last_applied(obj, manifest.document)
-    return await client.create(obj)
+    try:
+        return await client.create(obj)
+    except errors.ApiError as err:
+        if original is not None:
+            await _restore(client, original, err)
+        raise
+
+
+async def _restore(client: Client, original: Any, cause: errors.ApiError) -> None:
+    """Create a deleted object again, as kubectl does. Raises CtlError, which also reports ``cause``."""
+    original.metadata.resourceVersion = ""
+    try:
+        await client.create(original)
+    except errors.ApiError as err:
+        message = f"the object was deleted, and neither it ({err}) nor its replacement could be created: {cause}"
+        raise CtlError(message) from err
 
 
 async def apply_on_server(
