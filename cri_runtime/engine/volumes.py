@@ -79,6 +79,15 @@ class Volume:
         """The flags of mount(2) in its options."""
         return sum({_FLAGS.get(word, 0) for word in self.options.get("o", "").split(",")})
 
+    def is_prunable(self, filters: Filters, with_named: bool) -> bool:
+        """Pure: whether a prune removes it if no container uses it.
+
+        As in Docker, a volume with options is kept. So is one whose record is damaged.
+        """
+        if self.options or self.is_damaged:
+            return False
+        return (with_named or ANONYMOUS in self.labels) and filters.has_labels(self.labels)
+
     async def size_bytes(self) -> int:
         """The disk space that it uses in the state directory."""
         return 0 if self.options else (await asyncio.to_thread(disk_usage, self.data))[0]
@@ -198,15 +207,11 @@ class Volumes:
         await in_thread(_remove_renamed, renamed)
 
     async def prune(self, filters: Filters, with_named: bool) -> tuple[list[str], int]:
-        """Remove unused anonymous volumes, or all unused volumes. Return their names and the bytes freed.
-
-        As in Docker, volumes with options are kept. So are volumes whose record is damaged.
-        """
+        """Remove unused anonymous volumes, or all unused volumes. Return their names and the bytes freed."""
         names: list[str] = []
         freed = 0
         for volume in self.all():
-            is_selected = (with_named or ANONYMOUS in volume.labels) and filters.has_labels(volume.labels)
-            if is_selected and not (volume.options or volume.is_damaged or self.users(volume.name)):
+            if volume.is_prunable(filters, with_named) and not self.users(volume.name):
                 size = await volume.size_bytes()
                 with suppress(Conflict, NotFound):  # a concurrent request used or removed it
                     await self.remove(volume.name)

@@ -3,10 +3,12 @@
 import asyncio
 import logging
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound
+from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.images.docker_format import familiar, repository
 from knarr.cri_runtime.images.errors import InvalidReference
 from knarr.cri_runtime.images.oci.reference import Reference, parse
@@ -92,35 +94,53 @@ async def tag(engine: Engine, source: str, name: str) -> None:
 async def remove(engine: Engine, name: str, force: bool) -> list[dict[str, str]]:
     """Remove a name, and the image with its last tag; or an image by its id. Returns what was untagged and deleted.
 
-    An image that a running container uses is never deleted. Raises Conflict, and the errors of :func:`inspect`.
+    Raises Conflict, and the errors of :func:`inspect`.
     """
     image = await find(engine, name)
-    names, short_id = _names_to_remove(image, name), image.id.partition(":")[2][:12]
-    users = [container for container in engine.containers.all() if container.image_id == image.id]
-    running = [container for container in users if container.is_running]
-    if names and set(image.repo_tags) - set(names):
+    if names := plan_removal(image, name, engine.containers.all(), force):
         return await _untag(engine, image, names)
-    if names and users and not force:
-        raise Conflict(
-            f'conflict: unable to remove repository reference "{name}" (must force) - container {users[0].id[:12]} is '
-            f"using its referenced image {short_id}"
-        )
-    if names and running:
-        return await _untag(engine, image, names)
-    prefix = f"conflict: unable to delete {short_id}"
-    if running:
-        raise Conflict(f"{prefix} (cannot be forced) - image is being used by running container {running[0].id[:12]}")
-    if len(image.repo_tags) > 1 and not force:
-        raise Conflict(f"{prefix} (must be forced) - image is referenced in multiple repositories")
-    if users and not force:
-        raise Conflict(f"{prefix} (must be forced) - image is being used by stopped container {users[0].id[:12]}")
     try:
         await engine.images.Remove(pb.RemoveRequest(image=image.id, force=force))
     except CallFailed as err:
         if err.code != "FAILED_PRECONDITION":
             raise
-        raise Conflict(f"{prefix} (must be forced) - image is being used by a pod: {err.details}") from None
+        raise _cannot_delete(image, f"(must be forced) - image is being used by a pod: {err.details}") from None
     return report_removal(engine, image)
+
+
+def plan_removal(image: pb.Image, name: str, containers: Iterable[Container], force: bool) -> list[str]:
+    """Pure: the names that ``docker rmi`` removes while the image stays; none if it deletes the image.
+
+    An image that a running container uses is never deleted. Raises Conflict.
+    """
+    names = _names_to_remove(image, name)
+    users = [container for container in containers if container.image_id == image.id]
+    running = [container for container in users if container.is_running]
+    if names and set(image.repo_tags) - set(names):
+        return names
+    if names and users and not force:
+        raise Conflict(
+            f'conflict: unable to remove repository reference "{name}" (must force) - container {users[0].id[:12]} is '
+            f"using its referenced image {_short_id(image)}"
+        )
+    if names and running:
+        return names
+    if running:
+        reason = f"(cannot be forced) - image is being used by running container {running[0].id[:12]}"
+        raise _cannot_delete(image, reason)
+    if len(image.repo_tags) > 1 and not force:
+        raise _cannot_delete(image, "(must be forced) - image is referenced in multiple repositories")
+    if users and not force:
+        raise _cannot_delete(image, f"(must be forced) - image is being used by stopped container {users[0].id[:12]}")
+    return []
+
+
+def _cannot_delete(image: pb.Image, reason: str) -> Conflict:
+    return Conflict(f"conflict: unable to delete {_short_id(image)} {reason}")
+
+
+def _short_id(image: pb.Image) -> str:
+    return image.id.partition(":")[2][:12]
 
 
 def _names_to_remove(image: pb.Image, name: str) -> list[str]:

@@ -1,0 +1,287 @@
+"""What the engine's ``rm``, ``--rm`` and prunes remove, on a runtime that only records its calls.
+
+Source: Docker's references of these commands.
+"""
+
+import json
+from unittest.mock import AsyncMock
+
+import pytest
+from aiohttp.test_utils import TestClient, TestServer
+
+from knarr.cri_runtime.engine.api import app
+from knarr.cri_runtime.engine.containers.journal import JournalEntry
+from knarr.cri_runtime.engine.containers.lifecycle import anonymous_volumes
+from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.errors import Conflict
+from knarr.cri_runtime.engine.filters import Filters
+from knarr.cri_runtime.engine.go_json import conform, decode
+from knarr.cri_runtime.engine.images import listing
+from knarr.cri_runtime.engine.images.names import plan_removal
+from knarr.cri_runtime.engine.model import settings
+from knarr.cri_runtime.engine.model.docker_types import Config
+from knarr.cri_runtime.engine.model.mounts import requested_mounts
+from knarr.cri_runtime.engine.model.record import Attempt, Container, Mount, State
+from knarr.cri_runtime.engine.runtime import Process
+from knarr.cri_runtime.engine.volumes import ANONYMOUS, Volume
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.protos.knarr import images_pb2 as pb
+
+S = 10**9
+IMAGE_ID = "sha256:" + "1" * 64
+
+
+def host_of(**fields):
+    return settings.with_defaults(conform(fields, settings.HOST_CONFIG))
+
+
+def container_of(name, status="exited", directory=None, labels=None, created_s=1, image=IMAGE_ID, **host):
+    config = decode({"Cmd": "sh", "Labels": labels}, Config)
+    state, attempts = State(status, started_at=S), [Attempt(0, f"sandbox-{name}", f"cri-{name}")]
+    return Container(
+        f"id-{name}", name, created_s * S, image, config, host_of(**host), {}, [], directory, state, attempts
+    )
+
+
+class Node:
+    """An engine with a state directory, and a client of its API."""
+
+    def __init__(self, engine, http):
+        self.engine, self.http = engine, http
+
+    def add(self, name, status="exited", anonymous=(), named=(), **options):
+        container = container_of(name, status, self.engine.state_dir / "containers" / f"id-{name}", **options)
+        container.directory.mkdir(parents=True)
+        for volume in (*anonymous, *named):
+            self.engine.volumes.create(volume, {ANONYMOUS: ""} if volume in anonymous else {}, {})
+            container.mounts.append(Mount("volume", f"/{volume}", name=volume, is_kept=volume in named))
+        self.engine.containers._table[container.id] = container
+        return container
+
+    async def send(self, line, **filters):
+        async with self.http.request(
+            *line.split(), params={"filters": json.dumps(filters)} if filters else {}
+        ) as response:
+            return response.status
+
+    @property
+    def containers(self):
+        return sorted(container.name for container in self.engine.containers.all())
+
+    @property
+    def volumes(self):
+        return [volume.name for volume in self.engine.volumes.all()]
+
+
+@pytest.fixture
+async def node(tmp_path):
+    config = {"root": tmp_path, "state": tmp_path, "cluster_cidr": "10.244.0.0/16", "pod_cidr": "10.244.0.0/24"}
+    config |= {"cni_conf_dir": "", "bridge": "unused"}
+    runtime = AsyncMock(endpoint=f"unix://{tmp_path}/cri.sock", config=config, started_at=1)
+    runtime.status.return_value = cri.ContainerStatus(state=cri.CONTAINER_EXITED), Process()
+    runtime.cri.ContainerStats.return_value = cri.ContainerStatsResponse()
+    runtime.images.Inspect.return_value = pb.InspectResponse()
+    engine = Engine(runtime, tmp_path, (), tmp_path / "docker.sock")
+    async with TestClient(TestServer(app.application(engine))) as http:
+        yield Node(engine, http)
+
+
+def test_only_a_volume_that_the_user_has_not_named_belongs_to_its_container():
+    mounts = [{"Type": "volume", "Target": "/m"}, {"Type": "volume", "Source": "mounted", "Target": "/n"}]
+    host = host_of(Binds=["bound:/a", "/b", "/host:/c"], Mounts=mounts, Tmpfs={"/t": ""})
+    requests = requested_mounts(decode({"Volumes": {"/image": {}}}, Config), host, None)
+    assert [request.mount.target for request in requests if anonymous_volumes([request.mount])] == [
+        "/b",
+        "/m",
+        "/image",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("query", "remaining"),
+    [("", "data own shared"), ("?force=1", "data own shared"), ("?v=0", "data own shared"), ("?v=1", "data shared")],
+)
+async def test_rm_removes_unshared_anonymous_volumes_and_only_on_request(node, query, remaining):
+    node.add("web", anonymous=["own", "shared"], named=["data"])
+    node.add("other", anonymous=["shared"])
+    assert await node.send(f"DELETE /containers/web{query}") == 204
+    assert (node.containers, node.volumes) == (["other"], remaining.split())
+
+
+@pytest.mark.parametrize("status", ["running", "paused", "restarting"])
+async def test_rm_refuses_an_active_container_without_force(node, status):
+    node.add("web", status)
+    assert await node.send("DELETE /containers/web?v=1") == 409
+    assert node.containers == ["web"]
+
+
+async def test_an_ambiguous_id_removes_nothing_and_a_name_wins_over_an_id_prefix(node):
+    for name in ("web", "web2", "id-w"):
+        node.add(name)
+    assert await node.send("DELETE /containers/id-we") == 400
+    assert await node.send("DELETE /containers/id-w") == 204
+    assert node.containers == ["web", "web2"]
+
+
+@pytest.mark.parametrize("auto_remove", [True, False])
+async def test_an_exit_removes_a_container_and_its_anonymous_volumes_only_with_rm(node, auto_remove):
+    container = node.add("web", "running", ["own"], ["data"], AutoRemove=auto_remove)
+    await node.engine.containers.observe(container)
+    assert (node.containers, node.volumes) == (([], ["data"]) if auto_remove else (["web"], ["data", "own"]))
+
+
+async def test_a_restart_does_not_remove_a_container_with_rm(node):
+    container, containers = node.add("web", "running", ["own"], AutoRemove=True), node.engine.containers
+    containers._start = AsyncMock()
+    await containers.restart(container, timeout_s=0)
+    assert (node.containers, node.volumes) == (["web"], ["own"])
+
+
+async def test_a_container_is_lost_only_with_its_current_sandbox_and_leaves_its_volumes(node):
+    container = node.add("web", anonymous=["own"])
+    await node.engine.containers.lose(container, "an-earlier-sandbox")
+    assert node.containers == ["web"]
+    await node.engine.containers.lose(container, container.sandbox_id)
+    assert (node.containers, node.volumes) == ([], ["own"])
+
+
+async def test_a_new_engine_completes_a_removal_unless_the_container_has_run_since(node):
+    containers = node.engine.containers
+    for name, started_at in (("removed", S), ("restarted", S - 1)):
+        container = node.add(name, anonymous=[name])
+        containers._pending.add(container.id, JournalEntry([name], started_at))
+    node.add("other", anonymous=["other"])
+    containers._interrupted = containers._pending.load()
+    await containers.converge()
+    assert node.containers == node.volumes == ["other", "restarted"]
+
+
+@pytest.mark.parametrize(
+    ("filters", "removed"),
+    [
+        ({}, "created labeled new"),
+        ({"label": ["app=web"]}, "labeled"),
+        ({"label": ["app=web", "tier"]}, ""),
+        ({"label": ["app=db"]}, ""),
+        ({"label!": ["app"]}, "created new"),
+        ({"until": ["50"]}, "created labeled"),
+        ({"name": ["new"]}, ""),
+    ],
+)
+async def test_a_prune_removes_the_stopped_containers_that_it_selects_and_no_volume(node, filters, removed):
+    for status in ("created", "running", "paused", "restarting"):
+        node.add(status, status)
+    node.add("labeled", anonymous=["own"], labels={"app": "web"})
+    node.add("new", created_s=100)
+    before = set(node.containers)
+    await node.send("POST /containers/prune", **filters)
+    assert (sorted(before - set(node.containers)), node.volumes) == (removed.split(), ["own"])
+
+
+def test_a_volume_with_options_or_a_damaged_record_is_never_pruned():
+    volumes = [
+        Volume("a", None, 0, {}, {}),
+        Volume("b", None, 0, {}, {"type": "nfs"}),
+        Volume("c", None, 0, {}, {}, True),
+    ]
+    assert [volume.is_prunable(Filters({}), with_named=True) for volume in volumes] == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("path", "filters", "removed"),
+    [
+        ("/volumes/prune", {}, "anonymous"),
+        ("/v1.42/volumes/prune", {"all": ["false"]}, "anonymous"),
+        ("/v1.41/volumes/prune", {}, "anonymous labeled"),
+        ("/volumes/prune", {"all": ["true"]}, "anonymous labeled"),
+        ("/volumes/prune", {"all": ["true"], "label": ["app"]}, "labeled"),
+        ("/volumes/prune", {"all": ["true"], "label!": ["app"]}, "anonymous"),
+        ("/volumes/prune", {"label": ["app"]}, ""),
+        ("/volumes/prune", {"until": ["1h"]}, ""),
+        ("/volumes/prune?dry-run=1", {}, ""),
+    ],
+)
+async def test_a_prune_removes_only_unused_volumes_and_named_ones_only_with_all(node, path, filters, removed):
+    node.add("stopped", anonymous=["used"], named=["data"])
+    for name, labels in (("anonymous", {ANONYMOUS: ""}), ("labeled", {"app": "web"}), ("damaged", {ANONYMOUS: ""})):
+        node.engine.volumes.create(name, labels, {})
+    (node.engine.state_dir / "volumes/damaged/volume.json").write_text("{")
+    before = set(node.volumes)
+    await node.send(f"POST {path}", **filters)
+    assert sorted(before - set(node.volumes)) == removed.split()
+
+
+async def test_a_volume_that_a_container_uses_or_may_use_is_not_removed(node):
+    node.add("stopped", named=["data"])
+    node.engine.volumes.create("anonymous", {ANONYMOUS: ""}, {})
+    node.engine.containers.unreadable.append("containers/damaged")
+    assert await node.send("DELETE /volumes/data?force=1") == await node.send("POST /volumes/prune") == 409
+    assert node.volumes == ["anonymous", "data"]
+
+
+async def test_recovery_removes_only_what_a_creation_or_a_removal_has_left(node):
+    directory = node.engine.state_dir / "volumes"
+    kept = ["moved/backup/db", "moved/volume.json", "plain/_data/db"]
+    for name in (*kept, "half/volume.json", ".removed-1/_data/db"):
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text("{}")
+    await node.engine.volumes.recover()
+    assert sorted(str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_file()) == kept
+
+
+@pytest.mark.parametrize(
+    ("tags", "name", "user", "force", "expected"),
+    [
+        ("a", "a", None, False, "deleted"),
+        ("a b", "a", "running", False, "untagged"),
+        ("a", "a", "exited", False, "must force"),
+        ("a", "a", "exited", True, "deleted"),
+        ("a", "a", "running", True, "untagged"),
+        ("a", IMAGE_ID, "paused", True, "cannot be forced"),
+        ("a", IMAGE_ID, "exited", False, "stopped container"),
+        ("a", "111111", None, False, "deleted"),
+        ("a b", IMAGE_ID, None, False, "multiple repositories"),
+        ("a b", IMAGE_ID, "exited", True, "deleted"),
+    ],
+)
+def test_rmi_deletes_an_image_only_with_its_last_tag_and_never_under_a_running_container(
+    tags, name, user, force, expected
+):
+    image = pb.Image(id=IMAGE_ID, repo_tags=[f"docker.io/library/{tag}:latest" for tag in tags.split()])
+    containers = [container_of("other", "running", image="sha256:2"), *([container_of("user", user)] if user else [])]
+    if expected in ("deleted", "untagged"):
+        assert plan_removal(image, name, containers, force) == ([] if expected == "deleted" else image.repo_tags[:1])
+    else:
+        with pytest.raises(Conflict, match=expected):
+            plan_removal(image, name, containers, force)
+
+
+@pytest.mark.parametrize(
+    ("filters", "expected"),
+    [
+        ({}, [(False, ["new", "old"])]),
+        ({"dangling": ["true"]}, [(False, ["new", "old"])]),
+        ({"dangling": ["false"]}, [(True, ["new", "old"])]),
+        ({"until": ["50"]}, [(False, ["old"])]),
+        ({"label": ["app"]}, [(False, ["new"])]),
+        ({"label!": ["app"]}, [(False, ["old"])]),
+        ({"label": ["none"]}, []),
+    ],
+)
+async def test_an_image_prune_names_only_unused_images_and_never_sends_the_request_for_all(node, filters, expected):
+    node.add("stopped")
+    images = [
+        pb.Image(id=IMAGE_ID),
+        pb.Image(id="new", created_s=100, labels={"app": ""}),
+        pb.Image(id="old", created_s=1),
+    ]
+    service = node.engine.images
+    service.List.return_value, service.Prune.return_value = pb.ListResponse(images=images), pb.PruneResponse()
+    await listing.prune(node.engine, Filters(filters))
+    assert [(call.args[0].all, call.args[0].images) for call in service.Prune.mock_calls] == expected
+
+
+async def test_a_build_cache_prune_that_selects_nothing_does_not_send_the_request_for_all(node):
+    node.engine.images.ListBuildCache.return_value = pb.ListBuildCacheResponse()
+    assert await node.send("POST /build/prune") == 200
+    assert not node.engine.images.Prune.called
