@@ -2,6 +2,7 @@
 
 import gzip
 import io
+import os
 import ssl
 import tarfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -36,6 +37,7 @@ def entry(name: str, content: bytes | None = None, **fields: object) -> tuple[ta
     info.type = tarfile.DIRTYPE if content is None else tarfile.REGTYPE
     info.mode = 0o755 if content is None else 0o644
     info.size = len(content or b"")
+    info.uid, info.gid = os.getuid(), os.getgid()  # so that it can be unpacked without root
     for key, value in fields.items():
         setattr(info, key, value)
     return info, content or b""

@@ -1,4 +1,4 @@
-"""The image store: names, removal, pins, pruning, restarts. Needs root: layers are unpacked."""
+"""The image store: names, removal, pins, pruning, restarts."""
 
 import asyncio
 import shutil
@@ -21,7 +21,6 @@ from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, OCI_LAYER, Descript
 from knarr.cri_runtime.images.storage import catalog
 from knarr.cri_runtime.images.storage.store import ImageStore
 
-pytestmark = pytest.mark.root
 Make = Callable[..., Any]
 KUBIA = "docker.io/library/kubia:latest"
 

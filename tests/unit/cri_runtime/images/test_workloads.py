@@ -4,14 +4,10 @@ import asyncio
 from contextlib import aclosing
 from typing import Any
 
-import pytest
-
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.storage.workloads import WorkloadImages
 from knarr.cri_runtime.service.images_cri import ImageService
 from knarr.protos.cri import runtime_pb2 as cri
-
-pytestmark = pytest.mark.root
 
 
 async def test_a_prune_gets_the_current_names_from_the_kubelet(store: ImageStore, add: Any) -> None:
