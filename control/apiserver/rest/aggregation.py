@@ -103,8 +103,7 @@ class Aggregator:
         name = service.metadata.name
         if not (name in self._resources and service.status.conditions) and (error := await self._check(service)):
             raise errors.Unavailable(f"the server for {name} is not responding: {error}")
-        headers = [(name, value) for name, value in forwardable_headers(request) if not name.lower().startswith(REMOTE)]
-        headers += identity_headers(user)
+        headers = forwarded_headers(request, user)
         path = request.rel_url.raw_path_qs
         try:
             if wants_upgrade(request):
@@ -333,6 +332,12 @@ class Aggregator:
                 except (errors.ApiError, aiohttp.ClientError, OSError, TimeoutError, ValueError) as err:
                     raise errors.Unavailable(f"the server for {name} did not delete {plural}: {err}") from err
                 yield f"{plural}.{service.spec.group}", remaining or []
+
+
+def forwarded_headers(request: web.Request, user: User) -> list[tuple[str, str]]:
+    """The headers for another server. It trusts the identity in them, so any that the client sent is dropped. Pure."""
+    sent = [(name, value) for name, value in forwardable_headers(request) if not name.lower().startswith(REMOTE)]
+    return sent + identity_headers(user)
 
 
 def identity_headers(user: User) -> list[tuple[str, str]]:

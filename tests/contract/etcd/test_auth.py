@@ -146,6 +146,7 @@ def test_every_response_matches_etcd(ours: Server, newest_etcd: Any, seed: int) 
             assert responses[0] == responses[1], f"seed {seed}, step {number}: {username}: {kind} {request}"
 
 
+@pytest.mark.quick
 def test_each_call_needs_its_permission(ours: Server) -> None:
     enable(ours)
     for user, role, permission in (
@@ -216,6 +217,7 @@ def test_each_call_needs_its_permission(ours: Server) -> None:
         assert response.cancel_reason == f"rpc error: code = {reason}"
 
 
+@pytest.mark.quick
 def test_tokens_are_invalidated_by_a_password_change_and_by_a_restart(start_knarr: Any) -> None:
     process = start_knarr()
     bad = (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")

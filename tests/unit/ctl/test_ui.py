@@ -1,11 +1,18 @@
 """The text overview in the terminal, and when a browser can be opened."""
 
 import re
+from types import SimpleNamespace
 
-from knarr.ctl.ui.command import has_desktop
+import pytest
+
+from knarr.containers.engine_access import key_file
+from knarr.control.client.config import ActAs
+from knarr.ctl.ui.command import _show_link, has_desktop
 from knarr.ctl.ui.text import Objects, draw
+from knarr.installation.portable import boot_id
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.protos.knarr.cluster_pb2 import OpenPageResponse
 
 
 def node(name: str, ready: bool = True) -> core.Node:
@@ -80,3 +87,15 @@ def test_a_browser_opens_only_on_a_users_desktop() -> None:
     assert has_desktop({"DISPLAY": ":0"}, 1000)
     assert not has_desktop({"DISPLAY": ":0"}, 0)
     assert not has_desktop({"SSH_CONNECTION": "x"}, 1000)
+
+
+@pytest.mark.parametrize(
+    ("user", "is_local", "expected"), [("", True, True), ("viewer", True, False), ("", False, False)]
+)
+def test_a_link_gives_access_to_the_engine_only_to_this_user_on_this_host(tmp_path, capsys, user, is_local, expected):
+    layout = SimpleNamespace(engine_socket=tmp_path / "docker.sock")
+    key_file(layout.engine_socket).write_bytes(b"key")
+    context = SimpleNamespace(target=lambda: SimpleNamespace(act_as=ActAs(user)))
+    response = OpenPageResponse(address="http://127.0.0.1:1/ui/", secret="s", boot_id=boot_id() if is_local else "far")
+    _show_link(context, response, layout, "", opens=False)
+    assert ("engine=" in capsys.readouterr().out) is expected

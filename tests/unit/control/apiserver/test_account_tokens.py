@@ -28,8 +28,6 @@ from knarr.protos.k8s import rbac_v1_pb2 as rbac
 from knarr.protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview, TokenReviewStatus
 from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
-pytestmark = pytest.mark.slow
-
 PODS = "/api/v1/namespaces/default/pods"
 
 

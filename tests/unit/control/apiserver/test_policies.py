@@ -17,8 +17,6 @@ from knarr.control.api.validation import validate
 from knarr.control.client import Client, errors
 from knarr.protos.k8s.rbac_v1_pb2 import RoleBinding
 
-pytestmark = pytest.mark.slow
-
 HEAD = "admissionregistration.k8s.io/v1"
 RULE = {"operations": ["CREATE", "UPDATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"]}
 

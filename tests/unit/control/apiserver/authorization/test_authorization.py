@@ -26,8 +26,6 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import cluster_pb2
 from knarr.rpc.serving import open_channel
 
-pytestmark = pytest.mark.slow
-
 HERE = Path(__file__).parent
 RBAC = "rbac.authorization.k8s.io"
 SUBJECTS = {
@@ -58,9 +56,15 @@ COLUMNS = ("nobody", "viewer", "editor", "admin", "n1", "scheduler")
 LETTERS = {"get": "g", "list": "l", "create": "c", "update": "u", "patch": "p", "delete": "d", "deletecollection": "D"}
 
 
+@pytest.fixture(params=["knarr", pytest.param("kubernetes", marks=pytest.mark.slow)])
+def is_kubernetes(request: pytest.FixtureRequest) -> bool:
+    return request.param == "kubernetes"
+
+
 @pytest.fixture
-def store_kind() -> str:
-    return "etcd"
+def store_kind(request: pytest.FixtureRequest) -> str:
+    is_kubernetes = "is_kubernetes" in request.fixturenames and request.getfixturevalue("is_kubernetes")
+    return "etcd" if is_kubernetes else "raftstore"
 
 
 def rows(name: str) -> list[str]:
@@ -135,11 +139,11 @@ class Cluster:
         await self.send("root", "GET", "/api/v1/namespaces")
 
 
-@pytest.fixture(params=["knarr", "kubernetes"])
+@pytest.fixture
 async def cluster(
-    request: pytest.FixtureRequest, store: Any, authority: Any, make_server: Any, tmp_path: Path
+    is_kubernetes: bool, store: Any, authority: Any, make_server: Any, tmp_path: Path
 ) -> AsyncIterator[Cluster]:
-    is_kubernetes, port, tls = request.param == "kubernetes", free_port(), authority.issue("kube-apiserver")
+    port, tls = free_port(), authority.issue("kube-apiserver")
     if is_kubernetes and shutil.which("kube-apiserver") is None:
         pytest.skip("kube-apiserver is not on PATH")
     async with aiohttp.ClientSession(f"https://127.0.0.1:{port}") as http:
