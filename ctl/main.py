@@ -11,6 +11,7 @@ import sys
 
 from knarr.ctl.client import warm
 from knarr.ctl.client.context import Context
+from knarr.ctl.lib import defaults
 from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
 from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
 
@@ -114,6 +115,7 @@ SECTIONS = {
     "Set up and maintain": {
         "env": ("knarr.ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
         "envtest": ("knarr.ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
+        "pytest-path": ("knarr.ctl.testkit.other_environment:pytest_path", "Print a directory with pytest's fixtures"),
         "completion": ("knarr.ctl.client.completion:completion", "Print the shell's completion script"),
         "backup": ("knarr.ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
         "upgrade": ("knarr.ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
@@ -130,13 +132,24 @@ The first screen must be enough for a user's first day, so add rarer commands fu
 HOST_COMMANDS = {
     "up", "down", "join", "status", "upgrade", "recover", "backup", "metrics", "enter", "doctor", "env", "example",
     "demo", "lab", "kustomize", "cri", "container", "compose", "image", "store", "completion", "options",
-    "envtest", "test-cluster",
+    "envtest", "test-cluster", "pytest-path",
 }
 # fmt: on
 """The commands that work on this host, and not as a user of the selected context's cluster."""
-PORTABLE_HOST_COMMANDS = {"example", "kustomize", "store", "completion", "options", "envtest", "test-cluster"}
+PORTABLE_HOST_COMMANDS = {
+    "example",
+    "kustomize",
+    "store",
+    "completion",
+    "options",
+    "envtest",
+    "test-cluster",
+    "pytest-path",
+}
 LINUX_COMMANDS = (HOST_COMMANDS - PORTABLE_HOST_COMMANDS) | {"leave", "dev"}
 """The commands that run or manage containers on this host."""
+QUIET_COMMANDS = (PORTABLE_HOST_COMMANDS - {"store"}) | {"__complete", "help"}
+"""The commands that do not depend on the local cluster, and so print no warnings about it."""
 CLUSTER_FLAGS = {
     "context_name": "--context",
     "namespace": "--namespace",
@@ -225,6 +238,7 @@ def run(words: Sequence[str]) -> Any:
         command, context, values = read(ROOT, words, Context)
         if context.command_path[0] in HOST_COMMANDS:
             _check_cluster_flags(context)
+        _warn_of_interruptions(context)
         return command.run(context, **values)
     except HelpRequested as request:
         echo(help_of(request.path))
@@ -253,6 +267,16 @@ def _check_cluster_flags(context: Context) -> None:
     if (context.config or context.server) and not (context.state_dir or context.runtime_flag or context.endpoints):
         flag = "--kubeconfig" if context.config else "--server"
         echo(f"Warning: {flag} has no effect on 'ctl {command}': select a cluster with --state-dir", err=True)
+
+
+def _warn_of_interruptions(context: Context) -> None:
+    """Report the commands that were interrupted while they changed the local cluster."""
+    state_dir = vars(context).get("state_dir") or defaults.STATE_DIR  # as a string: pathlib takes longer to load
+    if os.access(f"{state_dir}/{defaults.UNFINISHED}", os.F_OK) and context.command_path[0] not in QUIET_COMMANDS:
+        from knarr.ctl.local.state import unfinished
+
+        for warning in unfinished.warnings(context.layout.state_dir):
+            echo(warning, err=True)
 
 
 def help_of(path: Sequence[str]) -> str:

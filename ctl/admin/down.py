@@ -4,7 +4,8 @@ import asyncio
 import math
 import shutil
 import socket
-from contextlib import AsyncExitStack, suppress
+import subprocess
+from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -13,7 +14,9 @@ from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.context import Context, is_listening
 from knarr.ctl.client.docker.activation import ensure_engine
 from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.defaults import UNFINISHED
 from knarr.ctl.lib.directories import remove_tree
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -23,7 +26,7 @@ from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.host.converge import STOP_GRACE_S, Reporter, converge
 from knarr.ctl.local.host.ports import TEARDOWN_DEADLINE_S, check_network
 from knarr.ctl.local.host.rootless.namespaces import as_root
-from knarr.ctl.local.state import owned_files
+from knarr.ctl.local.state import owned_files, unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, components, runtime
 from knarr.ctl.local.state.errors import Leftovers, LocalClusterError
@@ -41,6 +44,7 @@ DELETE_HOLLOW_TIMEOUT_S = 120.0
 
 
 @cli.command()
+@survive_hangup()
 @as_root("ctl down")
 @spinner("Stopping the cluster")
 def down(
@@ -75,31 +79,40 @@ def down(
     context.note_other_state_dir()
     discard_staged(layout)
     stopped, lost = False, _containers_and_volumes(layout) if purge else ""
-    if layout.settings.exists():
-        if purge:
-            _check_purge(layout)
-        supervisor_client.interrupt(layout)
-        with exclusive(layout):
-            stopped = bring_down(layout, cli.echo, keep=not purge, timeout_s=timeout_s)
-        if not purge:
-            with suppress(LocalClusterError):  # an active unit does no harm
-                systemd.set_user_unit(layout, is_active=False)
-    for warning in cluster_kubeconfig.release_context(layout, is_purged=purge):
-        cli.echo(f"warning: {warning}", err=True)
-    if purge and layout.state_dir.exists():
-        etcd_note = _objects_in_etcd(layout)
-        if others := purge_state(layout):
-            cli.echo(f"removed knarr's files from {layout.state_dir}{lost}; kept {', '.join(others)}")
+    operation = unfinished.PURGE if purge else unfinished.DOWN
+    with ExitStack() as stack:
+        if layout.settings.exists():
+            if purge:
+                _check_purge(layout)
+            supervisor_client.interrupt(layout)
+            with exclusive(layout):
+                stack.enter_context(unfinished.recorded(layout.state_dir, operation))
+                stopped = bring_down(layout, cli.echo, keep=not purge, timeout_s=timeout_s)
+            if not purge:
+                with suppress(LocalClusterError):  # an active unit does no harm
+                    systemd.set_user_unit(layout, is_active=False)
         else:
-            cli.echo(f"removed {layout.state_dir}{lost}")
-        if etcd_note:
-            cli.echo(etcd_note)
-    elif purge and systemd.remove(layout):  # the user has removed the directory by hand
-        cli.echo(f"removed {systemd.unit_name(layout)}")
-    elif not stopped:
-        cli.echo(f"nothing is running ({layout.state_dir})")
+            unfinished.settle(layout.state_dir, operation)
+        for warning in cluster_kubeconfig.release_context(layout, is_purged=purge):
+            cli.echo(f"warning: {warning}", err=True)
+        if purge and layout.state_dir.exists():
+            _purge_and_report(layout, lost)
+        elif purge and systemd.remove(layout):  # the user has removed the directory by hand
+            cli.echo(f"removed {systemd.unit_name(layout)}")
+        elif not stopped:
+            cli.echo(f"nothing is running ({layout.state_dir})")
+        else:
+            cli.echo(f"down; the state is kept in {layout.state_dir}")
+
+
+def _purge_and_report(layout: Layout, lost: str) -> None:
+    etcd_note = _objects_in_etcd(layout)
+    if others := purge_state(layout):
+        cli.echo(f"removed knarr's files from {layout.state_dir}{lost}; kept {', '.join(others)}")
     else:
-        cli.echo(f"down; the state is kept in {layout.state_dir}")
+        cli.echo(f"removed {layout.state_dir}{lost}")
+    if etcd_note:
+        cli.echo(etcd_note)
 
 
 def _parse_timeout(text: str) -> float:
@@ -181,10 +194,7 @@ def finish_interrupted_stop(layout: Layout, report: Reporter) -> None:
     A stop cannot be undone: pods have run their preStop hooks, and the engine applies no restart policy until its
     runtime restarts. Every step of a stop can be repeated, so it does not matter how far the first attempt got.
     """
-    if layout.purging.exists():
-        raise LocalClusterError(
-            f"'ctl down --purge' was interrupted, and has removed a part of {layout.state_dir}: run it again"
-        )
+    check_not_purged(layout)
     if not (layout.stopping.exists() and layout.settings.exists()):
         return
     report("the last 'ctl down' did not finish: completing it first")
@@ -193,6 +203,14 @@ def finish_interrupted_stop(layout: Layout, report: Reporter) -> None:
         bring_down(layout, report, timeout_s=int(timeout) if timeout.isdecimal() else TIMEOUT_S)
     except* LocalClusterError as failures:  # what prevents a clean stop must not prevent every start
         report(f"warning: {'; '.join(map(str, failures.exceptions))}")
+
+
+def check_not_purged(layout: Layout) -> None:
+    """Raise LocalClusterError if the state directory has only the remains of a cluster."""
+    if layout.purging.exists():
+        raise LocalClusterError(
+            f"'ctl down --purge' was interrupted, and has removed a part of {layout.state_dir}: run it again"
+        )
 
 
 def _sweep(cluster: LocalCluster) -> None:
@@ -329,9 +347,9 @@ async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
 
 async def _teardown(layout: Layout, node_runtime: Component, report: Reporter) -> None:
     """Run the runtime's own clean-up after its pods are gone: bridge, packet filter, cgroups, mounts."""
-    argv = [*node_runtime.argv, "--teardown"]
+    argv = ["nohup", *node_runtime.argv, "--teardown"]  # this command may outlive its terminal
     with layout.log(node_runtime.name).open("ab") as log:
-        cleaner = await asyncio.create_subprocess_exec(*argv, stdout=log, stderr=log, cwd="/")
+        cleaner = await asyncio.create_subprocess_exec(*argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/")
         try:
             async with asyncio.timeout(TEARDOWN_DEADLINE_S):
                 code = await cleaner.wait()
@@ -353,7 +371,8 @@ def purge_state(layout: Layout) -> list[str]:
     """
     entries = set(layout.state_dir.iterdir())
     rootless_paths = {layout.rootless, layout.logs} if layout.rootless in entries else set()
-    if layout.settings not in entries and entries - {layout.lock, layout.upgrade_notes, *rootless_paths}:
+    records = layout.state_dir / UNFINISHED
+    if layout.settings not in entries and entries - {layout.lock, layout.upgrade_notes, records, *rootless_paths}:
         raise LocalClusterError(
             f"no cluster was ever up in {layout.state_dir}, but it is not empty: nothing was removed; "
             "is this the right --state-dir (or KNARR_STATE_DIR)?"
@@ -370,7 +389,7 @@ def purge_state(layout: Layout) -> list[str]:
         with suppress(OSError):  # a full disk must not prevent the removal that frees it
             layout.purging.touch()
     own_paths = set(filter(owned_files.is_owned, layout.state_dir.iterdir()))
-    last = (layout.purging, layout.settings, layout.rootless)  # so that a failed removal can be repeated
+    last = (layout.purging, layout.settings, records, layout.rootless)  # so that a failed removal can be repeated
     for path in (layout.run, *own_paths.difference(last), *last):
         remove_tree(path)
     release(layout.settings)

@@ -13,6 +13,7 @@ from knarr.ctl.admin.down import bring_down, purge_state
 from knarr.ctl.admin.up import bring_up
 from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.directories import set_aside
 from knarr.ctl.lib.parsing import cli
@@ -24,6 +25,7 @@ from knarr.ctl.local.host.rootless.namespaces import as_root
 from knarr.ctl.local.membership import controlplane, discovery, kubeadm
 from knarr.ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, read_shared
 from knarr.ctl.local.membership.discovery import DiscoveredCluster, Refused
+from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.addresses import interface_of, reachable, source_for
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import SERVING, components
@@ -43,6 +45,7 @@ from knarr.storage.files import replace_file
 @flag("node_ip", help="Address at which other hosts reach this one; defaults to the one from which it reaches ADDRESS.")
 @flag("port_offset", default=0, help="Add N to every port of this host.")
 @cluster_kubeconfig.options
+@survive_hangup()
 @as_root("ctl join", begins=True)
 @spinner("Joining the cluster")
 def join(
@@ -117,7 +120,7 @@ def join(
         settings = controlplane.settings_of(settings, bundle)
     joining = LocalCluster(layout, settings)
     supervisor_client.interrupt(layout)
-    with firewall_warnings(layout), exclusive(layout):
+    with firewall_warnings(layout), exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.JOIN):
         _check_name_is_free(cluster, settings)
         if before:
             _reset_membership(layout)

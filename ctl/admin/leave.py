@@ -15,6 +15,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.nodes import force_drain
 from knarr.ctl.client.objects.targets import Target
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.errors import explain
 from knarr.ctl.lib.parsing import cli
@@ -23,6 +24,7 @@ from knarr.ctl.local.host.converge import STOP_GRACE_S
 from knarr.ctl.local.host.readiness import waiting_for
 from knarr.ctl.local.host.rootless.namespaces import as_root
 from knarr.ctl.local.membership import controlplane
+from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import kubelet
 from knarr.ctl.local.state.control_plane import Feature
@@ -39,6 +41,7 @@ CLAIM_LOOKUP_S = 10.0
 
 
 @cli.command()
+@survive_hangup()
 @as_root("ctl leave")
 @spinner("Leaving the cluster")
 def leave(
@@ -69,15 +72,16 @@ def leave(
         )
     is_deleted = False
     supervisor_client.interrupt(layout)
-    with _ignore_errors_if(force), waiting_for("this host's pods to terminate, and the cluster to remove its node"):
-        is_deleted = asyncio.run(_drain_and_delete(context, settings))
-        if is_member:
-            controlplane.remove_member(cluster, settings.node_name)
-    with exclusive(layout):
-        bring_down(layout, cli.echo, keep=False)
-        for warning in cluster_kubeconfig.release_context(layout, is_purged=True):
-            cli.echo(f"warning: {warning}", err=True)
-        purge_state(layout)
+    with unfinished.recorded(layout.state_dir, unfinished.LEAVE):
+        with _ignore_errors_if(force), waiting_for("this host's pods to terminate, and the cluster to remove its node"):
+            is_deleted = asyncio.run(_drain_and_delete(context, settings))
+            if is_member:
+                controlplane.remove_member(cluster, settings.node_name)
+        with exclusive(layout):
+            bring_down(layout, cli.echo, keep=False)
+            for warning in cluster_kubeconfig.release_context(layout, is_purged=True):
+                cli.echo(f"warning: {warning}", err=True)
+            purge_state(layout)
     cli.echo(f"left the cluster; removed all files of node {settings.node_name}")
     if not is_deleted:
         program = "kubectl" if settings.is_guest else "ctl"

@@ -13,6 +13,7 @@ from knarr.ctl.admin.down import bring_down
 from knarr.ctl.admin.up import bring_up
 from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.directories import set_aside
 from knarr.ctl.lib.parsing import cli
@@ -22,6 +23,7 @@ from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.host.rootless.namespaces import as_root
 from knarr.ctl.local.membership import controlplane, members
 from knarr.ctl.local.membership.join_bundle import CA_FILES
+from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
@@ -38,6 +40,7 @@ from knarr.storage.files import sync_directory
 
 
 @cli.command()
+@survive_hangup()
 @as_root("ctl recover")
 @spinner("Recovering the cluster")
 def recover(
@@ -59,12 +62,17 @@ def recover(
     if read_settings(layout).joined:
         raise LocalClusterError("this host has no copy of the store: run 'ctl recover' on a control plane")
     supervisor_client.interrupt(layout)
-    with exclusive(layout):
-        if not new_keys:
+    operation = unfinished.NEW_KEYS if new_keys else unfinished.RECOVER
+    with exclusive(layout), unfinished.recorded(layout.state_dir, operation) as attempt:
+        stored = read_settings(layout)
+        is_store_replaced = attempt.is_resumed and stored.members == _own_member(stored)
+        if not new_keys and not is_store_replaced:
             _check_recovery_needed(LocalCluster.load(layout))
         bring_down(layout, cli.echo)
         settings = resolve_settings(layout)
         try:
+            if attempt.is_resumed:
+                _put_back_store(layout)
             if settings.has_members:
                 settings = _force_new_cluster(LocalCluster(layout, settings))
             if new_keys:
@@ -106,11 +114,22 @@ def _check_recovery_needed(cluster: LocalCluster) -> None:
         )
 
 
+def _own_member(settings: Settings) -> str:
+    return f"{settings.node_name}={settings.store_peer}"
+
+
+def _put_back_store(layout: Layout) -> None:
+    """Undo an attempt that has moved the store aside, but not replaced it. Raises OSError."""
+    store, before = layout.state_dir / "store", layout.state_dir / "store.before"
+    if before.exists() and not store.exists():
+        before.rename(store)
+
+
 def _force_new_cluster(cluster: LocalCluster) -> Settings:
     """Replace the stopped member by a single-member store with the same data. Raises StorageError, OSError."""
     layout, settings = cluster.layout, cluster.settings
-    own = f"{settings.node_name}={settings.store_peer}"
-    changed = replace(settings, members=own, restored=settings.restored or not settings.is_founding_host)
+    is_restored = settings.restored or not settings.is_founding_host
+    changed = replace(settings, members=_own_member(settings), restored=is_restored)
     with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
         snapshot, database, fresh = (Path(scratch, name) for name in ("snapshot", "database", "store"))
         database.mkdir()

@@ -18,6 +18,7 @@ from knarr.ctl.local.host.processes import identify
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.host.runtime import ACTION, ensure_runtime
 from knarr.ctl.local.host.systemd import IS_USER_UNIT, read_environment
+from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
@@ -40,6 +41,7 @@ def start(layout: Layout) -> None:
                 print(warning)
             settings = resolve_settings(layout, **choice.choose(layout, {}))
             bring_up(LocalCluster(layout, http_api.decide(LocalCluster(layout, settings), None)[0]), print)
+            unfinished.settle(layout.state_dir, unfinished.UP)
 
 
 def stop(layout: Layout) -> None:
@@ -54,6 +56,7 @@ def shutdown(layout: Layout) -> None:
     if layout.settings.exists():
         with exclusive(layout):
             bring_down(layout, print)
+            unfinished.settle(layout.state_dir, unfinished.DOWN)
 
 
 def follow(layout: Layout) -> None:

@@ -23,6 +23,7 @@ from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.config import merge_config, render_config
 from knarr.ctl.client.context import Context, is_listening
 from knarr.ctl.client.images.replication import sync_images
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -46,7 +47,7 @@ from knarr.ctl.local.membership import kubeadm, members, registry_hosting
 from knarr.ctl.local.membership.pod_ranges import check_ranges
 from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
 from knarr.ctl.local.membership.worker_certificates import renew_worker
-from knarr.ctl.local.state import upgrade_notes, wireguard
+from knarr.ctl.local.state import unfinished, upgrade_notes, wireguard
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, apiserver, components, runtime, store
 from knarr.ctl.local.state.encryption import write_encryption
@@ -92,6 +93,7 @@ def _choose_control_plane(command: Callable[..., None]) -> Callable[..., None]:
 @cluster_kubeconfig.options
 @flags("restart")
 @_choose_control_plane
+@survive_hangup()
 @as_root("ctl up", begins=True)
 @spinner("Starting the cluster")
 def up(
@@ -128,7 +130,7 @@ def up(
     if selected.store:
         ownership.check(planned, files)
     supervisor_client.interrupt(layout)
-    with firewall_warnings(layout), exclusive(layout):
+    with firewall_warnings(layout), exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.UP):
         finish_interrupted_stop(layout, cli.echo)
         for warning in loss_warnings(layout):
             cli.echo(warning, err=True)

@@ -7,9 +7,11 @@ from contextlib import contextmanager
 
 from knarr.concurrency.tasks import expected_errors
 from knarr.control.api.cluster.nodes import release_of
+from knarr.ctl.admin.down import finish_interrupted_stop
 from knarr.ctl.admin.status import machines
 from knarr.ctl.admin.up import bring_up, configure_boot
 from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, supervisor_client
@@ -20,7 +22,7 @@ from knarr.ctl.local.host.rootless.namespaces import as_root
 from knarr.ctl.local.membership.overview import Machine
 from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
 from knarr.ctl.local.membership.upgrade_order import upgrade_blockers
-from knarr.ctl.local.state import upgrade_notes
+from knarr.ctl.local.state import unfinished, upgrade_notes
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, components
 from knarr.ctl.local.state.errors import LocalClusterError
@@ -37,6 +39,7 @@ TRIES = 5
 
 
 @cli.command()
+@survive_hangup()
 @as_root("ctl upgrade")
 @spinner("Upgrading")
 def upgrade(
@@ -58,7 +61,9 @@ def upgrade(
     if stale := stale_code_error():
         raise LocalClusterError(stale)
     read_settings(layout)  # reports that there is no cluster
-    with firewall_warnings(layout), exclusive(layout):
+    recording = unfinished.recorded(layout.state_dir, unfinished.UPGRADE)
+    with firewall_warnings(layout), exclusive(layout), recording as attempt:
+        finish_interrupted_stop(layout, cli.echo)
         settings = resolve_settings(layout)
         cluster = LocalCluster(layout, settings)
         running = [component for component in components(cluster) if processes.find(component, layout)]
@@ -68,7 +73,8 @@ def upgrade(
             )
         hosts: list[Machine] = []
         with upgrade_notes.report_after(layout, cli.echo):
-            if not (old := find_superseded(layout, running)):
+            old = find_superseded(layout, running)
+            if not old and not attempt.is_resumed:  # an interruption may have left the last component stopped
                 return cli.echo(f"nothing to do: all components run knarr {release()}")
             if {component.name for component in running} <= {node.runtime for node in nodes(settings)}:
                 _replace_runtimes(cluster, running, old)

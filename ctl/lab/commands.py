@@ -15,10 +15,12 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.lab import bootstrap, timeline
 from knarr.ctl.lab.lab import Lab
 from knarr.ctl.lab.machine import Machine
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot
 from knarr.ctl.local.state.layout import Layout
 from knarr.streams.pump import pump
@@ -33,6 +35,8 @@ def with_lab(command: Callable[..., None]) -> Callable[..., None]:
         own = Layout(Path(f"{lab.directory}-namespaces"))
         if os.geteuid() != 0 and lab.exists and not own.rootless.exists():
             raise NotRoot("ctl lab")
+        for warning in unfinished.warnings(lab.directory):
+            cli.echo(warning, err=True)
         with inside(own, "ctl lab", is_used=lambda: lab.exists):
             command(lab, **values)
 
@@ -40,6 +44,7 @@ def with_lab(command: Callable[..., None]) -> Callable[..., None]:
 
 
 @cli.command()
+@survive_hangup()
 @with_lab
 @spinner("Starting the machines")
 def up(
@@ -64,10 +69,11 @@ def up(
     if planes > machines:
         raise LocalClusterError(f"{planes} control planes need as many machines: add --machines {planes}")
     is_new = not lab.exists
-    started = lab.start(machines)
     try:
-        if planes:
-            bootstrap.form(lab, planes, cli.echo)
+        with unfinished.recorded(lab.directory, unfinished.LAB_UP):
+            started = lab.start(machines)
+            if planes:
+                bootstrap.form(lab, planes, cli.echo)
     except BaseException:
         if is_new:
             lab.remove()
@@ -77,14 +83,17 @@ def up(
 
 
 @cli.command()
+@survive_hangup()
 @with_lab
 @spinner("Removing the machines")
 def down(lab: Lab) -> None:
     """Remove all machines, with everything on them."""
     if not lab.exists:
+        lab.remove()  # what an interrupted command has left
         return cli.echo("there is no lab")
     machines = count(len(lab.machines()), "machine")
-    lab.remove()
+    with unfinished.recorded(lab.directory, unfinished.LAB_DOWN):
+        lab.remove()
     cli.echo(f"removed {machines} and all their data")
 
 

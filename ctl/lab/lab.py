@@ -20,9 +20,10 @@ from pyroute2 import IPRoute
 
 from knarr.control.insight.formatting import join_names
 from knarr.ctl.lab import events, switch, timeline
-from knarr.ctl.lab.machine import Machine, boot
+from knarr.ctl.lab.machine import Machine, boot, end_unrecorded
 from knarr.ctl.lab.switch import Cut
 from knarr.ctl.lab.timeline import Entry
+from knarr.ctl.lib.defaults import UNFINISHED
 from knarr.ctl.lib.directories import remove_tree
 from knarr.ctl.local.host import cleanup
 from knarr.ctl.local.host.processes import Process
@@ -30,7 +31,7 @@ from knarr.ctl.local.state.errors import Leftovers, LocalClusterError, NotWritab
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import claim_network
 from knarr.ctl.local.state.settings import read_settings
-from knarr.storage.files import replace_file
+from knarr.storage.files import TEMP_SUFFIX, replace_file
 from knarr.storage.stored_records import from_stored
 
 MACHINES_MAX = 20
@@ -128,16 +129,19 @@ class Lab:
         if missing := [program for program in ("unshare", "nsenter") if which(program) is None]:
             raise LocalClusterError(f"a lab needs {' and '.join(missing)}: install the package util-linux")
         is_new = not self.exists
-        if is_new and self.directory.is_dir() and any(self.directory.iterdir()):
+        if is_new and self._has_other_files():
             raise LocalClusterError(f"the lab's directory {self.directory} contains other files: move them away first")
         try:
             with self._edit_state() as state:
+                self._save(state)  # from now on, the files in the directory are known to be the lab's
                 if SWITCH not in state.processes or not self._machine(state, SWITCH).is_on:
                     self._start_switch(state)
+                    self._save(state)
                 names = sorted({*string.ascii_lowercase[:count], *state.processes} - {SWITCH})
                 off = [name for name in names if not self._is_on(state, name)]
                 for name in off:
                     self._boot(state, name)
+                    self._save(state)
         except BaseException:
             if is_new:
                 self.remove()
@@ -229,7 +233,7 @@ class Lab:
 
     def remove(self) -> None:
         """Stop all machines, and remove their files. Raises Leftovers."""
-        left = []
+        left, names = [], (*string.ascii_lowercase[:MACHINES_MAX], SWITCH)
         if self.exists:
             with self._edit_state() as state:
                 for name in reversed(state.processes):
@@ -237,17 +241,23 @@ class Lab:
                         self._machine(state, name).end()
                     except LocalClusterError as err:
                         left.append(str(err))
+                for name in names:
+                    end_unrecorded(self.directory / name)
         if left := [*left, *(f"mount {point}" for point in cleanup.mounts_below(Layout(self.directory)))]:
             raise Leftovers(left)
-        names = (*string.ascii_lowercase[:MACHINES_MAX], SWITCH)
         own_paths = [
             *(self.directory / name for name in (*names, "told")),
             timeline.path_of(self.directory),
+            self._file.with_suffix(TEMP_SUFFIX),
             self._file,
         ]
         if self.exists:
             for path in (*own_paths, self.directory / "lock"):
                 remove_tree(path)
+        elif not self._has_other_files():
+            remove_tree(self.directory / "lock")
+            remove_tree(self._file.with_suffix(TEMP_SUFFIX))
+        remove_tree(self.directory / UNFINISHED)
         with suppress(OSError):  # it contains the user's files
             self.directory.rmdir()
 
@@ -286,9 +296,17 @@ class Lab:
             try:
                 yield state
             finally:
-                replace_file(self._file, json.dumps(state.__dict__))
+                self._save(state)
         finally:
             os.close(lock)
+
+    def _save(self, state: State) -> None:
+        replace_file(self._file, json.dumps(state.__dict__))
+
+    def _has_other_files(self) -> bool:
+        """Whether the directory has more than a command leaves that is killed before it has stored the state."""
+        own = ("lock", UNFINISHED, self._file.with_suffix(TEMP_SUFFIX).name)
+        return any(path.name not in own for path in self.directory.glob("*"))
 
     def _machine(self, state: State, name: str) -> Machine:
         return Machine(name, _address(state, name), self.directory / name, Process(*state.processes[name]))

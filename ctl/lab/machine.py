@@ -8,7 +8,6 @@ import select
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, suppress
@@ -17,12 +16,13 @@ from pathlib import Path
 
 from knarr.ctl.client.context import RUNTIME_CHOICES
 from knarr.ctl.local.host import cleanup
-from knarr.ctl.local.host.processes import Process, identify
+from knarr.ctl.local.host.processes import Process, command_line, identify
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import TABLE
 from knarr.ctl.local.state.settings import read_settings
+from knarr.installation import installed
 from knarr.linux import compat, netns, procfs
 
 BOOT = """
@@ -83,7 +83,7 @@ class Machine:
         """The environment for commands on the machine: ``ctl`` and ``kubectl`` use its cluster."""
         inherited = {key: value for key, value in os.environ.items() if not key.startswith(("SUDO_", *RUNTIME_CHOICES))}
         own = {"KNARR_STATE_DIR": str(self.state_dir), "KUBECONFIG": str(self.directory / "kubeconfig")}
-        return {**inherited, "PATH": f"{Path(sys.executable).parent}:{os.environ.get('PATH', os.defpath)}", **own}
+        return {**inherited, "PATH": f"{Path(installed.python).parent}:{os.environ.get('PATH', os.defpath)}", **own}
 
     def start(self, *command: str, stdin: int | None = None) -> "subprocess.Popen[str]":
         """Start a command on the machine without waiting for it."""
@@ -137,6 +137,7 @@ class Machine:
 
 def boot(name: str, address: str, directory: Path) -> Machine:
     """Start a machine. Raises LocalClusterError."""
+    end_unrecorded(directory)
     directory.mkdir(parents=True, exist_ok=True)
     namespaces = (*NAMESPACE_FLAGS, "--fork", "--mount-proc", "--kill-child")
     init_argv = [
@@ -148,7 +149,7 @@ def boot(name: str, address: str, directory: Path) -> Machine:
         "machine",
         name,
         str(directory),
-        sys.executable,
+        installed.python,
         str(TABLE),
     ]
     log = directory / "boot.log"
@@ -172,6 +173,15 @@ def boot(name: str, address: str, directory: Path) -> Machine:
     process = identify(child)
     assert process is not None, "it has just reported that it started"
     return Machine(name, address, directory, process)
+
+
+def end_unrecorded(directory: Path) -> None:
+    """Kill a machine in ``directory`` that was booted by a command that was killed before it could record it."""
+    for pid in procfs.pids():
+        argv = command_line(pid)
+        is_init = [*argv[:4], *argv[5:6]] == ["sh", "-euc", BOOT, "machine", str(directory)]
+        if is_init and (process := identify(pid)):
+            Machine(directory.name, "", directory, process).end()
 
 
 def _remove_cgroups(layout: Layout) -> None:

@@ -9,6 +9,8 @@ import os
 ROOT_STATE_DIR, ROOT_RUN_DIR = "/var/lib/knarr", "/run/knarr"
 USER_VARIABLE = "_KNARR_USER"
 """The user's UID on the host. It is set in the namespaces of a rootless cluster, where the user has UID 0."""
+UNFINISHED = ".scratch-unfinished"
+"""The records of unfinished commands in a state directory. Every release purges an entry with this prefix."""
 
 
 def rootless_user() -> int:

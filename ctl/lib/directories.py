@@ -17,9 +17,8 @@ def remove_tree(top: Path) -> None:
     The services use ``knarr.linux.trees.remove_tree``, which renames directories as it goes and reports nothing. A user
     must learn which path could not be removed, and find it under that name.
     """
-    result = subprocess.run(
-        ["rm", "-rf", "--one-file-system", "--", str(top)], capture_output=True, text=True, check=False
-    )
+    argv = ["nohup", "rm", "-rf", "--one-file-system", "--", str(top)]  # the caller may outlive its terminal
+    result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if result.returncode:
         raise OSError(result.stderr.strip())
 

@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING
 from knarr.control.api.cluster.nodes import CONTROL_PLANE
 from knarr.control.api.errors import NotFound
 from knarr.control.client import Client
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.local.host import clients, supervisor_client
 from knarr.ctl.local.host.clients import api_server_of, client_of, peer_of
 from knarr.ctl.local.host.ports import check_ports
 from knarr.ctl.local.host.readiness import waiting_for
 from knarr.ctl.local.host.restart import restart_components
 from knarr.ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, write_shared
+from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import components, store
 from knarr.ctl.local.state.control_plane import Feature
@@ -101,7 +103,7 @@ def enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settin
     local = LocalCluster(layout, changed)
     if settings.store:
         return _enable_peers_on_etcd(local)
-    with exclusive(layout):
+    with survive_hangup(), exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.PEERS):
         check_ports([replace(store(local), listens=[changed.at(changed.node_ip, "store-peer")])])
         write_settings(layout, changed)
         try:

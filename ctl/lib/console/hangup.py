@@ -1,0 +1,82 @@
+"""Lets a command that changes a cluster outlive its terminal, and clean up after SIGTERM.
+
+| event | effect |
+| --- | --- |
+| SIGHUP | none: the command continues |
+| a write to stdout or stderr fails | the rest of that output is discarded |
+| the first SIGTERM | SystemExit, so that the command undoes what it can, as after Ctrl-C |
+| another SIGTERM | none: timeout(1) sends two, and the second would interrupt the cleanup |
+"""
+
+import asyncio
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from typing import Any, TextIO, cast
+
+TERMINATED = 128 + signal.SIGTERM
+"""The exit code after SIGTERM, as a shell reports it."""
+
+_has_hung_up = False
+
+
+def has_hung_up() -> bool:
+    """Whether the user may no longer see this process's output."""
+    return _has_hung_up
+
+
+@contextmanager
+def survive_hangup() -> Iterator[None]:
+    """Apply the module's table during the block. Also a decorator. Only for the main thread."""
+    with ExitStack() as stack:
+        # Handlers, because the cluster's components would inherit SIG_IGN.
+        for number, handler in ((signal.SIGHUP, _note_hangup), (signal.SIGTERM, _terminate)):
+            if signal.getsignal(number) == signal.SIG_DFL:
+                signal.signal(number, handler)
+                stack.callback(signal.signal, number, signal.SIG_DFL)
+        if sys.stdout is not None:
+            stack.enter_context(redirect_stdout(cast(TextIO, _OptionalOutput(sys.stdout))))
+        if sys.stderr is not None:
+            stack.enter_context(redirect_stderr(cast(TextIO, _OptionalOutput(sys.stderr))))
+        yield
+
+
+def _note_hangup(*_: object) -> None:
+    global _has_hung_up
+    _has_hung_up = True
+
+
+def _terminate(*_: object) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
+        raise SystemExit(TERMINATED) from None
+    loop.call_soon_threadsafe(sys.exit, TERMINATED)  # between the steps of its tasks, which are then canceled
+
+
+class _OptionalOutput:
+    """A stream whose writes never fail."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> int:
+        self._attempt(lambda: self._stream.write(text))
+        return len(text)
+
+    def flush(self) -> None:
+        self._attempt(self._stream.flush)
+
+    def _attempt(self, operation: Callable[[], object]) -> None:
+        try:
+            operation()
+        except OSError:
+            _note_hangup()
+            with open(os.devnull, "wb") as nowhere:  # noqa: PTH123
+                os.dup2(nowhere.fileno(), self._stream.fileno())
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)

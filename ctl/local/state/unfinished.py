@@ -1,0 +1,163 @@
+"""Records the long commands that change a cluster, so that later commands can report one that was interrupted.
+
+A record is an empty file with the name of an :class:`Operation`, which its command keeps locked:
+
+| the command | its record |
+| --- | --- |
+| is running | is locked, and so is not reported |
+| succeeds | is removed, with the unlocked records that it settles (:func:`settles`) |
+| prints an error, or has undone its work | is removed, unless an earlier attempt had left it |
+| is stopped by a signal, or fails without a terminal | stays, and the kernel unlocks it |
+
+The directory of the records exists only while it has some, so other commands need one system call to find none.
+Recording is best effort, because a full disk must not prevent ``ctl down``.
+"""
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from knarr.ctl.lib.console.hangup import has_hung_up
+from knarr.ctl.lib.defaults import UNFINISHED
+from knarr.storage.files import make_directory, sync_directory
+
+
+@dataclass(frozen=True)
+class Operation:
+    """A long command."""
+
+    name: str
+    """The file name of its record. It is a stored format."""
+    command: str
+    advice: str
+    """What an interruption may have left, and the remedy."""
+    settled_by: tuple[str, ...]
+    """The names of the other operations after which nothing of an interruption is left."""
+
+
+UP = Operation("up", "ctl up", "components may be missing: run it again, or run 'ctl down'", ("down",))
+DOWN = Operation("down", "ctl down", "the cluster may be partly stopped: run it again, or run 'ctl up'", ("up",))
+PURGE = Operation("purge", "ctl down --purge", "the cluster may be partly removed: run it again", ("up",))
+BACKUP = Operation(
+    "backup",
+    "ctl backup create --full",
+    "the cluster may be stopped and the backup missing: run 'ctl up', and create the backup again",
+    ("up", "down"),
+)
+RESTORE = Operation(
+    "restore",
+    "ctl backup restore",
+    "the cluster may be missing: run it again before 'ctl up'; if it finds a cluster, that is complete",
+    ("up", "down"),
+)
+UPGRADE = Operation("upgrade", "ctl upgrade", "components may be missing or outdated: run it again", ("down",))
+JOIN = Operation(
+    "join",
+    "ctl join",
+    "this host may have partly joined: run 'ctl up'; if that fails, repeat the join with --again",
+    ("up",),
+)
+LEAVE = Operation(
+    "leave",
+    "ctl leave",
+    "this host may have partly left: run it again; if that fails, run 'ctl down --purge'",
+    ("up", "join"),
+)
+RECOVER = Operation("recover", "ctl recover", "the cluster may be stopped: run it again", ("up", "new-keys"))
+NEW_KEYS = Operation("new-keys", "ctl recover --new-keys", "the old keys may still be valid: run it again", ())
+PEERS = Operation(
+    "peers",
+    "ctl token create --control-plane",
+    "the store may be stopped: run 'ctl up', and create the token again",
+    ("up", "down"),
+)
+LAB_UP = Operation(
+    "lab-up", "ctl lab up", "machines may be missing: run it again, or run 'ctl lab down'", ("lab-down",)
+)
+LAB_DOWN = Operation("lab-down", "ctl lab down", "the lab may be partly removed: run it again", ())
+OPERATIONS = (UP, DOWN, PURGE, BACKUP, RESTORE, UPGRADE, JOIN, LEAVE, RECOVER, NEW_KEYS, PEERS, LAB_UP, LAB_DOWN)
+
+
+@dataclass
+class Attempt:
+    """One run of an operation."""
+
+    is_resumed: bool
+    """Whether an earlier attempt was interrupted."""
+    is_undone: bool = False
+    """The command sets this if an interruption leaves nothing to repair."""
+
+
+def settles(finished: Operation, earlier: Operation) -> bool:
+    """Whether the success of ``finished`` makes the record of an interrupted operation obsolete. Pure."""
+    return finished in (earlier, PURGE) or finished.name in earlier.settled_by
+
+
+def keeps_record(attempt: Attempt, failure: BaseException, is_output_lost: bool) -> bool:
+    """Whether later commands must report an attempt that has ended with ``failure``. Pure."""
+    is_signal = not isinstance(failure, Exception)
+    return attempt.is_resumed or is_output_lost or (is_signal and not attempt.is_undone)
+
+
+@contextmanager
+def recorded(directory: Path, operation: Operation) -> Iterator[Attempt]:
+    """Record ``operation`` during the block. ``directory`` is a state directory, or that of a lab."""
+    attempt = Attempt(is_resumed=operation in interrupted(directory))
+    with ExitStack() as stack:
+        with suppress(OSError):
+            _create(directory / UNFINISHED / operation.name, stack)
+        try:
+            yield attempt
+        except BaseException as failure:
+            if not keeps_record(attempt, failure, has_hung_up()):
+                _remove(directory, [operation])
+            raise
+        _remove(directory, [operation])
+    settle(directory, operation)
+
+
+def settle(directory: Path, finished: Operation) -> None:
+    """Remove the records that the success of an operation makes obsolete."""
+    _remove(directory, [earlier for earlier in interrupted(directory) if settles(finished, earlier)])
+
+
+def interrupted(directory: Path) -> list[Operation]:
+    """The operations that have a record, but are no longer running."""
+    return [operation for operation in OPERATIONS if _is_abandoned(directory / UNFINISHED / operation.name)]
+
+
+def warnings(directory: Path) -> list[str]:
+    """A line for each interrupted operation."""
+    return [
+        f"warning: '{operation.command}' was interrupted in {directory}, so {operation.advice}"
+        for operation in interrupted(directory)
+    ]
+
+
+def _create(record: Path, stack: ExitStack) -> None:
+    """Create a record that is locked until ``stack`` is closed. It gets its name only then. Raises OSError."""
+    make_directory(record.parent, 0o755)
+    draft = record.with_suffix(".new")
+    file = stack.enter_context(draft.open("wb"))
+    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    draft.rename(record)
+    sync_directory(record.parent)
+
+
+def _is_abandoned(record: Path) -> bool:
+    try:
+        with record.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            return os.fstat(file.fileno()).st_nlink > 0  # otherwise its command has just finished
+    except OSError:
+        return False
+
+
+def _remove(directory: Path, operations: list[Operation]) -> None:
+    with suppress(OSError):  # other records remain
+        for operation in operations:
+            (directory / UNFINISHED / operation.name).unlink(missing_ok=True)
+        (directory / UNFINISHED).rmdir()
