@@ -13,23 +13,27 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from knarr.ctl.admin.down import bring_down
+from knarr.ctl.admin.down import bring_down, check_not_purged, finish_interrupted_stop
 from knarr.ctl.admin.snapshot import partial_file, save_to
 from knarr.ctl.admin.up import bring_up
 from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.backup import full
+from knarr.ctl.local.backup import anonymous_volumes, capacity, full
 from knarr.ctl.local.backup.archive import FORMAT as FORMAT
 from knarr.ctl.local.backup.archive import STORE, pack, settings_of, unpack
+from knarr.ctl.local.backup.host_path import HostPath, held
 from knarr.ctl.local.backup.restore import populate
-from knarr.ctl.local.backup.scratch import partial_directory
+from knarr.ctl.local.backup.scratch import partial_directory, recover
 from knarr.ctl.local.backup.volumes import VolumeRelocation
 from knarr.ctl.local.external_etcd import flags as etcd
 from knarr.ctl.local.host import processes, supervisor_client
+from knarr.ctl.local.host.converge import check_socket_paths
 from knarr.ctl.local.host.rootless.namespaces import as_root
-from knarr.ctl.local.host.runtime import ensure_runtime
-from knarr.ctl.local.state import components
+from knarr.ctl.local.host.runtime import start_runtime
+from knarr.ctl.local.state import components, unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
@@ -38,15 +42,15 @@ from knarr.ctl.local.state.losses import check_backup_keys
 from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.ctl.local.state.resolution import check, node_address, resolve_settings
 from knarr.ctl.local.state.settings import Settings, flag, read_settings, write_settings
-from knarr.ctl.local.state.staging import staged
+from knarr.ctl.local.state.staging import check_free, staged
+from knarr.ctl.local.upstream.binaries import check_directory
 from knarr.storage.files import make_directory
 
 BACKUPS_MAX = 10
 
 
 @cli.command()
-@as_root("ctl backup create")
-@spinner("Creating the backup")
+@survive_hangup()
 def create(
     context: Context,
     file: Path | None = cli.argument(type=cli.PATH, required=False),
@@ -62,32 +66,54 @@ def create(
     Without FILE, the backup is written to 'backups' in the state directory, which keeps the last ten. Each control
     plane does this automatically twice a day.
     """
+    if file is None and is_full:
+        raise LocalClusterError("--full needs a directory, as in 'ctl backup create --full ~/knarr-backup'")
+    if file is None:
+        _create(context, None, is_full)
+        return
+    # A full backup is written through a link, and a file replaces it.
+    path = Path(os.path.realpath(file)) if is_full else Path(os.path.realpath(file.parent), file.name)
+    if is_full:
+        full.check_location(path, context.layout)
+    with held(path) as destination:
+        _create(context, destination, is_full)
+
+
+@as_root("ctl backup create")
+@spinner("Creating the backup")
+def _create(context: Context, destination: HostPath | None, is_full: bool) -> None:
     layout = context.layout
     settings = read_settings(layout)
     if settings.joined:
         raise LocalClusterError("this host has no copy of the store: run 'ctl backup create' on a control plane")
+    check_not_purged(layout)
     if layout.config.exists():
         check_backup_keys(layout, settings, str(layout.pki))
-    if is_full:
-        if file is None:
-            raise LocalClusterError("--full needs a directory, as in 'ctl backup create --full ~/knarr-backup'")
-        return _write_full(context, settings, file.resolve())
-    if file is not None:
-        return _write(context, settings, file)
+    if destination is None:
+        _write_automatic(context, settings)
+    elif is_full:
+        _write_full(context, settings, destination)
+    else:
+        _write(context, settings, destination.reachable(), destination.path)
+
+
+def _write_automatic(context: Context, settings: Settings) -> None:
+    layout = context.layout
     try:
         make_directory(layout.backups, 0o700)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
-    _write(context, settings, layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime()))
+    file = layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime())
+    _write(context, settings, file, file)
     for old in sorted(layout.backups.glob("auto-*.tar"))[:-BACKUPS_MAX]:
         old.unlink(missing_ok=True)
-    return None
 
 
-def _write(context: Context, settings: Settings, file: Path) -> None:
-    with partial_file(file) as partial:
+def _write(context: Context, settings: Settings, file: Path, name: Path) -> None:
+    """``name`` is the path under which the user knows ``file``."""
+    with partial_file(file, name) as partial:
         _write_archive(context, settings, partial, partial.parent)
-    cli.echo(f"saved the cluster to {file} ({file.stat().st_size >> 10} KiB), without images and volumes")
+    cli.echo(f"saved the cluster to {name} ({file.stat().st_size >> 10} KiB), without images and volumes")
     cli.echo("note: 'ctl backup create --full DIRECTORY' also saves images and volumes", err=True)
 
 
@@ -104,20 +130,22 @@ def _write_archive(context: Context, settings: Settings, file: Path, scratch: Pa
     pack(file, cluster, snapshot)
 
 
-def _write_full(context: Context, settings: Settings, directory: Path) -> None:
-    layout = context.layout
-    full.check_destination(directory, layout)
+def _write_full(context: Context, settings: Settings, destination: HostPath) -> None:
+    layout, cluster = context.layout, LocalCluster(context.layout, settings)
     has_objects = layout.config.exists() or (layout.state_dir / "store").exists() or bool(settings.store)
     with ExitStack() as stack:  # so that the backup is kept even if the cluster does not start again
-        with partial_directory(directory) as partial:
-            stack.enter_context(_stopped(LocalCluster(layout, settings)))
+        with _writing(destination) as partial:
+            _check_destination(layout, partial, destination.path)
+            _check_cluster(cluster)
+            stack.enter_context(_stopped(cluster))
             if has_objects:
                 _write_archive(context, settings, partial / full.OBJECTS, partial.parent, is_stopped=True)
             contents = full.save_data(layout, partial)
         size = sum(file["size"] for file in contents.files.values())
-        cli.echo(
-            f"saved {'the cluster with ' if has_objects else ''}{contents.summary} to {directory} ({size >> 10} KiB)"
-        )
+        saved = f"{'the cluster with ' if has_objects else ''}{contents.summary}"
+        cli.echo(f"saved {saved} to {destination.path} ({size >> 10} KiB)")
+    if anonymous_volumes.find_names(layout):
+        cli.echo("note: anonymous volumes are saved, but a restore does not attach them to new containers", err=True)
     omitted = "Docker's containers and networks, logs, emptyDir volumes, and data outside the state directory"
     outside = (
         f"hostPath volumes, bind mounts, other hosts{f', images in {settings.runtime}' if settings.runtime else ''}"
@@ -126,21 +154,79 @@ def _write_full(context: Context, settings: Settings, directory: Path) -> None:
 
 
 @contextmanager
+def _writing(destination: HostPath) -> Iterator[Path]:
+    """Yield the directory that becomes the full backup if the block succeeds. Raises LocalClusterError."""
+    directory = destination.reachable()
+    try:
+        if not full.can_replace(directory):
+            raise LocalClusterError(
+                f"{destination.path} exists, and is not just a full backup: choose a new or empty directory"
+            )
+        with partial_directory(directory) as partial:
+            yield partial
+    except OSError as err:
+        is_elsewhere = err.filename and not str(err.filename).startswith(str(directory.parent))
+        cause = f"{err.filename}: {err.strerror}" if is_elsewhere else err.strerror or err
+        raise LocalClusterError(
+            f"cannot write the backup to {destination.path} ({cause}): fix that, or choose another directory"
+        ) from err
+
+
+def _check_destination(layout: Layout, partial: Path, name: Path) -> None:
+    """Raise LocalClusterError or OSError if the backup cannot be written to ``partial``."""
+    room = capacity.measure_room(partial)
+    if reason := capacity.shortage(full.sizes_to_save(layout, partial), room):
+        raise LocalClusterError(
+            f"the backup does not fit in {name}: {reason}. Choose another disk, or free some space; an earlier backup "
+            "is replaced only when the new one is complete"
+        )
+    if not capacity.keeps_modes(partial):
+        cli.echo(f"warning: {name} has no file permissions, so other users may be able to read all secrets", err=True)
+
+
+def _check_cluster(cluster: LocalCluster) -> None:
+    """Raise CtlError if the cluster cannot be read, or would not start again. Raises OSError."""
+    layout, settings = cluster.layout, cluster.settings
+    resolve_settings(layout)
+    if settings.kubernetes_dir and _is_up(_running(cluster)):
+        try:
+            check_directory(Path(settings.kubernetes_dir))
+        except CtlError as err:
+            raise LocalClusterError(f"the cluster would not start again, so run 'ctl down' first: {err}") from err
+    if settings.store:
+        from knarr.ctl.local.external_etcd.connection import health
+
+        is_usable, detail = asyncio.run(health(cluster))
+        if not is_usable:
+            raise LocalClusterError(detail)
+    full.check_source(layout)
+
+
+def _running(cluster: LocalCluster) -> set[str]:
+    return {item.name for item in components.components(cluster) if processes.find(item, cluster.layout)}
+
+
+def _is_up(running: set[str]) -> bool:
+    return bool(running - {"cri_runtime"})
+
+
+@contextmanager
 def _stopped(cluster: LocalCluster) -> Iterator[None]:
     """Keep the cluster stopped and locked during the block, so that objects and volumes are of the same moment."""
     layout = cluster.layout
     supervisor_client.interrupt(layout)
-    with ExitStack() as after_unlock, exclusive(layout):
-        running = {item.name for item in components.components(cluster) if processes.find(item, layout)}
-        is_up = bool(running - {"cri_runtime"})
-        if running and not is_up:
-            after_unlock.callback(ensure_runtime, layout)
+    with exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.BACKUP) as attempt:
+        running = _running(cluster)
         try:
             bring_down(layout, cli.echo)
             yield
         finally:
-            if is_up:
+            finish_interrupted_stop(layout, cli.echo)
+            if _is_up(running):
                 bring_up(LocalCluster(layout, resolve_settings(layout)), cli.echo)
+            elif running:
+                start_runtime(layout)
+            attempt.is_undone = True
 
 
 def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:
@@ -169,6 +255,7 @@ def _save_objects(cluster: LocalCluster, file: Path, scratch: Path) -> None:
 @flag("node_ip", help="Address of this host; defaults to that of its default route.")
 @flag("port_offset", default=0, help="Add N to every port.")
 @etcd.options
+@survive_hangup()
 @as_root("ctl backup restore", begins=True)
 @spinner("Restoring the backup")
 def restore(
@@ -194,30 +281,28 @@ def restore(
                 f"there is a cluster in {layout.state_dir}, which a backup does not replace: choose another "
                 "--state-dir, or copy the volumes and backups that you need out of it, and run 'ctl down --purge'"
             )
-        contents = full.verify(file) if file.is_dir() else None
+        contents = _read_full(file) if file.is_dir() else None
         if contents and full.OBJECTS not in contents.files:
             if store:
                 raise LocalClusterError(f"the backup in {file} has no objects: omit --store-endpoints")
             settings = resolve_settings(layout, node_ip=node_ip, port_offset=port_offset)
-            with staged(layout) as stage:
+            with _restoring(layout, file, contents) as stage:
                 _restore_data(file, contents, stage)
                 write_settings(stage, settings)
             cli.echo(f"restored {contents.summary}")
             return
-        try:
-            with staged(layout) as stage:
-                if contents:
-                    _restore_data(file, contents, stage)
-                (unpacked := stage.state_dir / f"{SCRATCH_PREFIX}backup").mkdir()
-                metadata = unpack(file / full.OBJECTS if contents else file, unpacked)
-                settings = settings_of(metadata, node_ip or node_address(), port_offset)
-                settings = check(replace(settings, store=store or "", store_prefix=requested["store_prefix"] or ""))
-                volumes = VolumeRelocation(layout, settings)
-                restorer = f"{os.uname().nodename}:{layout.state_dir.resolve()}"
-                populate(LocalCluster(stage, settings), unpacked, volumes, files, restorer)
-                write_settings(stage, settings)
-        except OSError as err:
-            raise NotWritable(layout.state_dir, err) from err
+        with _restoring(layout, file, contents) as stage:
+            (unpacked := stage.state_dir / f"{SCRATCH_PREFIX}backup").mkdir()
+            metadata = unpack(file / full.OBJECTS if contents else file, unpacked)
+            settings = settings_of(metadata, node_ip or node_address(), port_offset)
+            settings = check(replace(settings, store=store or "", store_prefix=requested["store_prefix"] or ""))
+            check_socket_paths(LocalCluster(layout, settings))
+            if contents:
+                _restore_data(file, contents, stage)
+            volumes = VolumeRelocation(layout, settings)
+            restorer = f"{os.uname().nodename}:{layout.state_dir.resolve()}"
+            populate(LocalCluster(stage, settings), unpacked, volumes, files, restorer)
+            write_settings(stage, settings)
     if contents:
         cli.echo(f"restored {contents.summary}")
     made = metadata.get("made", "an unknown time")
@@ -230,6 +315,43 @@ def restore(
         cli.echo(f"note: {lack}. Their pods start once you copy or create these directories:", err=True)
         for path, before in missing.items():
             cli.echo(f"  {path}" + ("" if str(path) == before else f" (was {before})"), err=True)
+
+
+def _read_full(directory: Path) -> full.Contents:
+    recover(directory)
+    return full.read_contents(directory)
+
+
+@contextmanager
+def _restoring(layout: Layout, file: Path, contents: full.Contents | None) -> Iterator[Layout]:
+    """Check the state directory and a full backup's files, and then stage the new cluster. Raises LocalClusterError."""
+    with unfinished.recorded(layout.state_dir, unfinished.RESTORE) as attempt:
+        attempt.is_undone = True  # by the staging
+        try:
+            with staged(layout) as stage:
+                check_free(layout, ("pki", "store", *(full.RESTORED if contents else ())))
+                _check_state_dir(layout, stage, file, contents)
+                if contents:
+                    full.verify(file, contents)
+                yield stage
+        except OSError as err:
+            if err.filename and Path(err.filename).is_relative_to(file):
+                raise LocalClusterError(f"cannot read {err.filename}: {err.strerror}") from err
+            raise NotWritable(layout.state_dir, err) from err
+
+
+def _check_state_dir(layout: Layout, stage: Layout, file: Path, contents: full.Contents | None) -> None:
+    """Raise LocalClusterError or OSError if the file system of the state directory cannot take the backup."""
+    room = capacity.measure_room(stage.state_dir)
+    sizes = full.sizes_to_restore(file, contents, stage) if contents else []
+    if reason := capacity.shortage(sizes, room):
+        raise LocalClusterError(
+            f"the backup does not fit in {layout.state_dir}: {reason}. Free some space, or choose another --state-dir"
+        )
+    if not capacity.keeps_modes(stage.state_dir):
+        raise LocalClusterError(
+            f"{layout.state_dir} has no file permissions, which keys and volumes need: choose another --state-dir"
+        )
 
 
 def _restore_data(directory: Path, contents: full.Contents, stage: Layout) -> None:

@@ -5,14 +5,16 @@ import os
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import aclosing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from knarr.ctl.client.context import Context
+from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.table import render
-from knarr.ctl.local.backup.scratch import NEW, scratch_for
+from knarr.ctl.local.backup.scratch import NEW, content_of, partial_directory, recover, scratch_for
 from knarr.storage.files import sync_directory
 
 if TYPE_CHECKING:
@@ -20,25 +22,29 @@ if TYPE_CHECKING:
 
 
 @cli.command()
+@survive_hangup()
 def save(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
     """Write a snapshot of the running store to FILE."""
-    with partial_file(file) as partial:
+    with partial_file(file, file) as partial:
         size = asyncio.run(save_to(*context.store(), partial))
     cli.echo(f"saved {size} bytes to {file}")
 
 
 @contextmanager
-def partial_file(file: Path) -> Iterator[Path]:
-    """A path in a scratch directory that is renamed to ``file`` if the block succeeds. Raises CtlError."""
+def partial_file(file: Path, name: Path) -> Iterator[Path]:
+    """A path in a scratch directory that is renamed to ``file`` if the block succeeds.
+
+    Raises CtlError, which calls the file ``name``.
+    """
     if file.exists() and not file.is_file():  # do not replace /dev/null and the like
-        raise CtlError(f"cannot write {file}: it is not a regular file")
+        raise CtlError(f"cannot write {name}: it is not a regular file")
     try:
         with scratch_for(file) as scratch:
             yield scratch / NEW
             (scratch / NEW).rename(file)
         sync_directory(file.parent)
     except OSError as err:
-        raise CtlError(f"cannot write {file}: {err.strerror or err}") from err
+        raise CtlError(f"cannot write {name}: {err.strerror or err}") from err
 
 
 async def save_to(endpoints: Sequence[str], tls: "TLS | None", file: Path) -> int:
@@ -75,6 +81,7 @@ def status(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
 
 
 @cli.command()
+@survive_hangup()
 def restore(
     context: Context,
     file: Path = cli.argument(type=cli.PATH),
@@ -123,7 +130,11 @@ def restore(
         listen_peer_urls=peer_urls,
     )
     try:
-        revision = restore_snapshot(file, config, bump_revision, not skip_hash_check)
+        recover(data_dir)
+        if content_of(data_dir):
+            raise CtlError(f"{data_dir} is not empty: restore into a new directory")
+        with partial_directory(data_dir) as partial:
+            revision = restore_snapshot(file, replace(config, data_dir=partial), bump_revision, not skip_hash_check)
     except (ValueError, StorageError, OSError) as err:
         raise CtlError(str(err)) from err
     cli.echo(f"restored to {data_dir}, at revision {revision}")

@@ -1,17 +1,15 @@
 """A user's data survives a purge in a full backup, and a test cluster is never mistaken for the user's own."""
 
 import json
-import os
-import subprocess
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Iterator
 
 import pytest
-from support.rootless_host import Computer
+from support.host_shell import Shell, host_shell
 from support.waiting import until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
-Shell = Callable[..., str]
 DATABASE = """
 import signal, sqlite3
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
@@ -78,22 +76,8 @@ done
 
 @pytest.fixture
 def sh(request: pytest.FixtureRequest) -> Iterator[Shell]:
-    """Runs a script on a host of its own, as "root" or as "user". Keywords become environment variables."""
-    with Computer() as host:
-        prefix = host.as_user
-        if request.param == "root":
-            os.chown(host.home, 0, 0)
-            prefix = [*prefix[: prefix.index("setpriv")], *prefix[prefix.index("env") :]]
-
-        def run(script: str, **variables: str) -> str:
-            variables |= {"KNARR_STATE_DIR": f"{host.home}/state", "KNARR_WARM": "no"}
-            argv = [*prefix, *map("=".join, variables.items()), "sh", "-ec", f"cd; {script}"]
-            result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-            assert result.returncode == 0, f"{script}\n{result.stdout}{result.stderr}"
-            return result.stdout
-
-        yield run
-        run("ctl down --purge")
+    with host_shell(request.param) as shell:
+        yield shell
 
 
 @pytest.mark.parametrize(
@@ -110,11 +94,52 @@ def test_databases_and_images_survive_a_purge_in_a_full_backup(sh: Shell, nodes:
     sh(f"ctl up --nodes {nodes} --node-spec {nodes}:label=disk=fast; ctl image from-host python3 --tag db:1")
     sh('ctl container volume create --label kept=yes data; printf %s "$POD" | ctl apply -f -', POD=POD)
     assert query_both() == ["999 start\n", "0 start\n"]
-    output = sh("ctl backup create --full saved 2>&1; ctl get pod db")
-    assert "the images and 2 volumes" in output and "not in the backup: Docker's containers" in output
-    sh("ctl down --purge; test ! -e state; ctl backup restore saved; rm -r saved; ctl up")
+    sh("ctl container create --name cache -v /rows db:1 true; ctl container rename cache queue; mkdir disk")
+    sh.as_root("mount -t tmpfs disk disk; mkdir -m 700 disk/lost+found")  # a rootless cluster does not see this mount
+    output = sh("ln -s disk saved; ctl backup create --full saved 2>&1; ctl get pod db")
+    assert "the images and 3 volumes" in output and "not in the backup: Docker's containers" in output
+    assert "(was /rows in the container queue)" in sh(
+        "ctl down --purge; test ! -e state; ctl backup restore saved 2>&1"
+    )
+    sh.as_root("test -d disk/lost+found; umount -l disk")
+    sh("ctl up")
     assert query_both() == ["999 start stop start\n", "0 start stop start\n"]
     assert sh("ctl container volume ls -q --filter label=kept=yes") == "data\n"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sh", ["root", "user"], indirect=True)
+def test_what_cannot_work_is_refused_before_anything_stops(sh: Shell) -> None:
+    sh("ctl up; ctl container volume create data; truncate -s 40M state/volumes/data/_data/sparse; ln -s state link")
+    sh("mkdir small inodes readonly alias; touch file; ln -s loop loop; mkdir other; touch other/notes")
+    sh.as_root(
+        "mount -t tmpfs -o size=20m a small; mount -t tmpfs -o nr_inodes=6 a inodes; mount -t tmpfs -o ro a readonly;"
+        "mount --bind state alias; mkdir closed; chown 1:1 closed"
+    )
+    refusals = {
+        "small": "does not fit in .*small: it needs about",
+        "small/new": "does not fit",
+        "inodes": "inodes, but only",
+        "readonly": "cannot write the backup to .*readonly .Read-only file system",
+        "readonly/a/b": "Read-only file system",
+        "link/new": "is in the state directory",
+        "alias/new": "is in the state directory",
+        "file": "is not just a full backup",
+        "file/new": "cannot write the backup",
+        "loop": "cannot write the backup",
+        "other": "is not just a full backup",
+    }
+    if sh("id -u") != "0\n":
+        refusals["closed"] = "Permission denied"
+    for target, reason in refusals.items():
+        output = sh(f"! ctl backup create --full {target} 2>&1")
+        assert re.search(reason, output) and "stopped" not in output
+    assert "files are limited to" in sh("ulimit -f 20000; ! ctl backup create --full saved 2>&1")
+    assert sh("ls -A small; ls -A inodes; ctl backup create --full saved >&2") == ""
+    assert "does not fit in" in sh("! ctl --state-dir small/state backup restore saved 2>&1")
+    assert "is not writable" in sh("! ctl --state-dir readonly/state backup restore saved 2>&1")
+    assert "too long for a socket" in sh(f"! ctl --state-dir {'x' * 100} backup restore saved 2>&1")
+    assert sh("find small -type f ! -empty") == ""
 
 
 @pytest.mark.long

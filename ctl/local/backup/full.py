@@ -10,12 +10,15 @@
 
 import json
 import re
-from dataclasses import asdict, dataclass
+from collections.abc import Set
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from knarr.ctl.local.backup import volume_archives
+from knarr.ctl.local.backup import anonymous_volumes, capacity, volume_archives
 from knarr.ctl.local.backup.checksums import Checksum, Damaged, is_checksums, record_files, verify_files
-from knarr.ctl.local.backup.images import check_images, share_images
+from knarr.ctl.local.backup.images import BLOBS, STORE, check_images, share_images
+from knarr.ctl.local.backup.scratch import content_of, recover
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux.bulk_sync import sync_tree
@@ -23,6 +26,8 @@ from knarr.storage.files import make_directory
 
 FORMAT = 1
 CONTENTS, OBJECTS, VOLUMES = "contents.json", "backup.tar", "volumes"
+RESTORED = ("cri", "kubelet", "nodes", "registry", "volumes")
+"""The entries of a state directory that a restore of images and volumes creates."""
 _ARCHIVED = re.compile(r"registry|(nodes/\w[\w.-]*/)?(kubelet/(pulled-images|claims/[\w-]+)|volumes/\w[\w.-]*)")
 """The directories that are archived, and the only ones that a restore creates. ``pulled-images`` records which images
 need a pull secret."""
@@ -35,6 +40,8 @@ class Contents:
     archives: dict[str, str]
     """The archive of each directory of the state directory."""
     files: dict[str, Checksum]
+    uses: dict[str, str] = field(default_factory=dict)
+    """Where each anonymous volume was mounted, as text. Backups of earlier releases lack this."""
 
     @property
     def summary(self) -> str:
@@ -43,46 +50,78 @@ class Contents:
         return f"the images and {count} volume{'' if count == 1 else 's'}"
 
 
-def check_destination(directory: Path, layout: Layout) -> None:
-    """Raise LocalClusterError if a backup in ``directory`` would replace other files, or be purged with the cluster."""
-    if directory.is_relative_to(layout.state_dir.resolve()):
-        raise LocalClusterError(f"{directory} is in the state directory: choose a directory outside of it")
-    if not directory.exists() or (directory.is_dir() and not any(directory.iterdir())):
-        return
-    try:
-        own = {CONTENTS, *(Path(name).parts[0] for name in _read_contents(directory).files)}
-    except (LocalClusterError, Damaged):
-        own = set()
-    if not own or any(path.name not in own for path in directory.iterdir()):
-        raise LocalClusterError(f"{directory} exists, and is not just a full backup: choose a new or empty directory")
+def check_location(directory: Path, layout: Layout) -> None:
+    """Raise LocalClusterError if a backup in the resolved path ``directory`` would be removed with the cluster."""
+    for own, name in ((layout.state_dir, "the state directory"), (layout.run, "the directory of the sockets")):
+        for path in (directory, *directory.parents):
+            with suppress(OSError):
+                if path.samefile(own):  # also through a bind mount
+                    raise LocalClusterError(f"{directory} is in {name}: choose a directory outside of it")
+
+
+def has_only(earlier: Contents | None, names: Set[str]) -> bool:
+    """Whether all these entries of a directory belong to the ``earlier`` backup in it. Pure."""
+    own = {CONTENTS, *(Path(name).parts[0] for name in earlier.files)} if earlier else set()
+    return names <= own
+
+
+def can_replace(directory: Path) -> bool:
+    """Whether a backup in ``directory`` would replace no other files. Raises OSError."""
+    recover(directory)
+    earlier = None
+    with suppress(LocalClusterError):
+        earlier = read_contents(directory)
+    return not directory.is_file() and has_only(earlier, content_of(directory))
+
+
+def check_source(layout: Layout) -> None:
+    """Raise CtlError if an image is damaged. The cluster may be running. Raises OSError."""
+    for node in _node_directories(layout.state_dir):
+        # record_files takes a blob's digest from its name, so corruption would otherwise show only at a restore.
+        check_images(layout.state_dir / node, should_hash=True)
+
+
+def sizes_to_save(layout: Layout, directory: Path) -> list[int]:
+    """About the sizes of the files that a backup in ``directory`` writes. Raises LocalClusterError, OSError."""
+    top = layout.state_dir
+    sizes = [capacity.archive_size(top / name) for name in _archived_directories(top)]
+    store_bytes = sum(capacity.file_sizes(top / "store" / "member" / "db"))
+    sizes += [store_bytes] * 3  # a copy of the database, its snapshot, and the archive with that
+    for node in _node_directories(top):
+        blobs = top / node / STORE / BLOBS
+        blob = next(blobs.glob("*/*"), None)
+        if blob and not capacity.can_link(blob, directory):
+            sizes += capacity.file_sizes(blobs)
+    return sizes
+
+
+def sizes_to_restore(directory: Path, contents: Contents, layout: Layout) -> list[int]:
+    """About the sizes of the files that a restore writes, with each volume as one file."""
+    blobs = {name for name in contents.files if BLOBS in Path(name).parts[:-1]}
+    linked = blobs if blobs and capacity.can_link(directory / min(blobs), layout.state_dir) else set()
+    return [checksum["size"] for name, checksum in contents.files.items() if name not in linked]
 
 
 def save_data(layout: Layout, directory: Path) -> Contents:
     """Add the images and volumes of a stopped cluster to ``directory``, and complete it. Raises CtlError, OSError."""
     top = layout.state_dir
-    paths = [top / "registry"]
     for node in _node_directories(top):
         share_images(top / node, directory / node, is_independent=True)
-        # record_files takes a blob's digest from its name, so corruption would otherwise show only at a restore.
-        check_images(directory / node, should_hash=True)
-        files = Layout(top / node)
-        paths += [files.kubelet / "pulled-images", *files.kubelet.glob("claims/*"), *files.volumes.glob("*")]
-    names = sorted(filter(_ARCHIVED.fullmatch, (str(path.relative_to(top)) for path in paths if path.is_dir())))
+        check_images(directory / node)
+    names = _archived_directories(top)
     archives = {name: f"{VOLUMES}/{number}-{Path(name).name[:100]}.tar" for number, name in enumerate(names, 1)}
     volume_archives.transfer(volume_archives.PACK, layout, {top / name: directory / archives[name] for name in names})
-    contents = Contents(archives, record_files(directory))
+    contents = Contents(archives, record_files(directory), anonymous_volumes.find_uses(layout))
     (directory / CONTENTS).write_text(json.dumps({"format": FORMAT, **asdict(contents)}, indent=2) + "\n")
     return contents
 
 
-def verify(directory: Path) -> Contents:
+def verify(directory: Path, contents: Contents) -> None:
     """Check every file of a full backup. Raises LocalClusterError, OSError."""
     try:
-        contents = _read_contents(directory)
         verify_files(directory, contents.files)
     except Damaged as err:
-        raise LocalClusterError(f"the backup in {directory} is damaged ({err}): copy it again, or use another") from err
-    return contents
+        raise _damaged(directory, str(err)) from err
 
 
 def restore_data(directory: Path, contents: Contents, layout: Layout) -> list[str]:
@@ -95,7 +134,17 @@ def restore_data(directory: Path, contents: Contents, layout: Layout) -> list[st
     files = {layout.state_dir / name: directory / archive for name, archive in contents.archives.items()}
     warnings = volume_archives.transfer(volume_archives.UNPACK, layout, files)
     sync_tree(layout.state_dir)
+    if names := anonymous_volumes.find_names(layout):
+        warnings.append(anonymous_volumes.format_warning(names, contents.uses))
     return warnings
+
+
+def _archived_directories(top: Path) -> list[str]:
+    paths = [top / "registry"]
+    for node in _node_directories(top):
+        files = Layout(top / node)
+        paths += [files.kubelet / "pulled-images", *files.kubelet.glob("claims/*"), *files.volumes.glob("*")]
+    return sorted(filter(_ARCHIVED.fullmatch, (str(path.relative_to(top)) for path in paths if path.is_dir())))
 
 
 def _node_directories(top: Path) -> list[Path]:
@@ -103,7 +152,8 @@ def _node_directories(top: Path) -> list[Path]:
     return [Path(), *(path.relative_to(top) for path in top.glob("nodes/*"))]
 
 
-def _read_contents(directory: Path) -> Contents:
+def read_contents(directory: Path) -> Contents:
+    """What a full backup claims to have. Raises LocalClusterError, OSError."""
     try:
         stored = json.loads((directory / CONTENTS).read_bytes())
     except (FileNotFoundError, NotADirectoryError):
@@ -117,5 +167,10 @@ def _read_contents(directory: Path) -> Contents:
             raise LocalClusterError(f"the backup in {directory} was created by a newer version: upgrade knarr")
         case {"format": int(), "archives": dict(archives), "files": files} if is_checksums(files):
             if all(_ARCHIVED.fullmatch(name) and str(archive) in files for name, archive in archives.items()):
-                return Contents(archives, files)
-    raise Damaged(f"{CONTENTS} cannot be read")
+                uses = stored.get("uses")
+                return Contents(archives, files, uses if isinstance(uses, dict) else {})
+    raise _damaged(directory, f"{CONTENTS} cannot be read")
+
+
+def _damaged(directory: Path, cause: str) -> LocalClusterError:
+    return LocalClusterError(f"the backup in {directory} is damaged ({cause}): copy it again, or use another")

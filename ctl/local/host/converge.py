@@ -37,8 +37,7 @@ def prepare(cluster: LocalCluster) -> None:
     """Create the directories and files that the components use. Raises NotWritable, LocalClusterError."""
     layout, settings = cluster.layout, cluster.settings
     node_layouts = [node.files(layout) for node in nodes(settings)]
-    if len(os.fsencode(longest := node_layouts[-1].runtime_socket)) > SOCKET_PATH_MAX:
-        raise LocalClusterError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")
+    check_socket_paths(cluster)
     try:
         layout.logs.mkdir(mode=0o755, parents=True, exist_ok=True)
         for files in node_layouts:
@@ -61,6 +60,13 @@ def prepare(cluster: LocalCluster) -> None:
             layout.foreign_socket.symlink_to(settings.runtime.removeprefix("unix://"))
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
+
+
+def check_socket_paths(cluster: LocalCluster) -> None:
+    """Raise LocalClusterError if the state directory's path is too long for the sockets in it. Pure."""
+    longest = nodes(cluster.settings)[-1].files(cluster.layout).runtime_socket
+    if len(os.fsencode(longest)) > SOCKET_PATH_MAX:
+        raise LocalClusterError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")
 
 
 def _prepare_node(layout: Layout) -> None:

@@ -35,20 +35,25 @@ def ensure_runtime(layout: Layout) -> str:
     if os.geteuid() != 0:
         return _start_in_namespaces(layout)
     with inside(layout, ACTION), exclusive(layout):
-        settings = resolve_settings(layout)
-        cluster = LocalCluster(layout, settings)
-        runtime = _runtime(cluster)
-        check_network(runtime)  # before creating anything
-        prepare(cluster)
-        with supervisor_client.ensure_running(layout) as is_new:
-            _start(layout, runtime)
-            if is_new:  # other components still run, but their supervisor is gone
-                all_components = components.components(cluster)
-                supervisor_client.supervise(
-                    cluster, [component for component in all_components if processes.find(component, layout)]
-                )
+        start_runtime(layout)
     print(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", file=sys.stderr)
     return layout.runtime_endpoint
+
+
+def start_runtime(layout: Layout) -> None:
+    """Start the runtime. The caller is root, and holds the lock. Raises LocalClusterError."""
+    settings = resolve_settings(layout)
+    cluster = LocalCluster(layout, settings)
+    runtime = _runtime(cluster)
+    check_network(runtime)  # before creating anything
+    prepare(cluster)
+    with supervisor_client.ensure_running(layout) as is_new:
+        _start(layout, runtime)
+        if is_new:  # other components still run, but their supervisor is gone
+            all_components = components.components(cluster)
+            supervisor_client.supervise(
+                cluster, [component for component in all_components if processes.find(component, layout)]
+            )
 
 
 def _start_in_namespaces(layout: Layout) -> str:

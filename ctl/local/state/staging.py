@@ -10,7 +10,7 @@ cluster is prepared in a staging directory inside it, and its entries are moved 
 | after it has moved the settings | the journal, but no settings | removes it: the cluster is complete |
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
 from knarr.ctl.local.state.errors import LocalClusterError
@@ -39,14 +39,19 @@ def staged(layout: Layout) -> Iterator[Layout]:
         roll_back(layout)
 
 
-def _commit(stage: Layout, layout: Layout) -> None:
-    entries = (path for path in stage.state_dir.iterdir() if path != stage.settings)
-    names = sorted(path.name for path in entries if not path.name.startswith(SCRATCH_PREFIX))
+def check_free(layout: Layout, names: Iterable[str]) -> None:
+    """Raise LocalClusterError if the state directory has a directory with one of these names."""
     if taken := [name for name in names if (layout.state_dir / name).is_dir()]:
         raise LocalClusterError(
             f"{layout.state_dir} contains {' and '.join(taken)} of an earlier cluster: move "
             f"{'them' if len(taken) > 1 else 'it'} away, or choose another --state-dir"
         )
+
+
+def _commit(stage: Layout, layout: Layout) -> None:
+    entries = (path for path in stage.state_dir.iterdir() if path != stage.settings)
+    names = sorted(path.name for path in entries if not path.name.startswith(SCRATCH_PREFIX))
+    check_free(layout, names)
     replace_file(stage.state_dir / JOURNAL, "\n".join(names))
     for name in names:
         (stage.state_dir / name).rename(layout.state_dir / name)

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Checksum, is_checksums
+from knarr.ctl.local.backup.scratch import content_of, recover
 
 FORMAT = 2
 """Format 2 adds Kubernetes' control plane. Other snapshots are written as format 1, which earlier releases read."""
@@ -85,8 +86,9 @@ def read_metadata(directory: Path) -> Snapshot:
 
 def check_destination(directory: Path) -> None:
     """Raise CtlError if saving to ``directory`` would replace something other than a snapshot."""
+    recover(directory)
     if not directory.exists():
         return
-    names = {path.name for path in directory.iterdir()} if directory.is_dir() else {directory.name}
+    names = content_of(directory) if directory.is_dir() else {directory.name}
     if names and not (METADATA in names and names <= {METADATA, BACKUP, VOLUMES, "cri"} and directory.is_dir()):
         raise CtlError(f"{directory} exists, and is not just a snapshot: choose a new or empty directory")

@@ -16,10 +16,10 @@ from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor
 from knarr.cri_runtime.images.storage import catalog
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.backup import full, volume_archives
+from knarr.ctl.local.backup import anonymous_volumes, capacity, full, volume_archives
 from knarr.ctl.local.backup.checksums import record_files
 from knarr.ctl.local.backup.images import blob_path, read_catalog
-from knarr.ctl.local.backup.scratch import partial_directory
+from knarr.ctl.local.backup.scratch import partial_directory, recover
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.testkit.cluster import TemporaryCluster
 from knarr.ctl.testkit.images import add_snapshot_images, add_user_images
@@ -114,12 +114,19 @@ def test_a_full_backup_replaces_only_another_and_has_no_damaged_image(tmp_path: 
     layout, saved = Layout(tmp_path / "state"), tmp_path / "saved"
     image_id = build(layout.state_dir, 2001)
     full.save_data(layout, saved)
-    full.verify(saved)
-    full.check_destination(saved, layout)
+    full.verify(saved, full.read_contents(saved))
+    (saved / "lost+found").mkdir()
+    assert full.can_replace(saved) and full.can_replace(tmp_path / "new")
     (saved / "notes").touch()
-    for path in (saved, saved / "notes", tmp_path, layout.backups / "new"):
-        with pytest.raises(CtlError, match="choose a"):
-            full.check_destination(path, layout)
+    assert not any(map(full.can_replace, (saved, saved / "notes", tmp_path)))
+    full.check_location(saved, layout)
+    with pytest.raises(CtlError, match="is in the state directory"):
+        full.check_location(layout.backups / "new", layout)
+    full.check_source(layout)
+    blob = layout.state_dir / blob_path(image_id)
+    blob.write_bytes(blob.read_bytes().replace(b"2001", b"2002"))
+    with pytest.raises(CtlError, match="the image app:1 is damaged"):
+        full.check_source(layout)
     (layout.state_dir / blob_path(image_id)).unlink()
     with pytest.raises(CtlError, match="the image app:1 is damaged"):
         full.save_data(layout, tmp_path / "second")
@@ -140,7 +147,7 @@ def test_invalid_contents_of_a_full_backup_are_refused(tmp_path: Path, changes: 
     file = tmp_path / "saved/contents.json"
     file.write_text(json.dumps(json.loads(file.read_text()) | changes))
     with pytest.raises(CtlError, match=why):
-        full.verify(file.parent)
+        full.read_contents(file.parent)
 
 
 @pytest.mark.root
@@ -154,22 +161,89 @@ def test_owners_that_cannot_be_restored_are_reported(tmp_path: Path) -> None:
 
 
 KILLED_WRITER = """
-import os, pathlib, sys
-from knarr.ctl.local.backup.scratch import partial_directory
+import itertools, os, pathlib, sys
+from knarr.ctl.local.backup import scratch
 
-sys.addaudithook(lambda event, args: event == "os.rename" and args[0].endswith(sys.argv[2]) and os.killpg(0, 9))
-with partial_directory(pathlib.Path(sys.argv[1])) as partial:
-    (partial / "keys").touch()
+if sys.argv[3] == "power cut":
+    scratch.WATCHDOG = "true"
+renames = itertools.count()
+sys.addaudithook(lambda event, _: event == "os.rename" and next(renames) == int(sys.argv[2]) and os.killpg(0, 9))
+with scratch.partial_directory(pathlib.Path(sys.argv[1])) as partial:
+    for name in ("both", "keys"):
+        (partial / name).write_text("new")
 """
 
 
-@pytest.mark.parametrize("renamed", ["saved", "new"])
-def test_a_killed_writer_leaves_only_the_previous_result(tmp_path: Path, renamed: str) -> None:
-    (tmp_path / "saved/previous").mkdir(parents=True)
-    argv = [sys.executable, "-c", KILLED_WRITER, tmp_path / "saved", renamed]
-    assert subprocess.call(argv, start_new_session=True) == -signal.SIGKILL
-    until(lambda: [*tmp_path.iterdir()] == [tmp_path / "saved"], "the cleanup")
-    assert [path.name for path in tmp_path.rglob("*")] == ["saved", "previous"]
+@pytest.mark.parametrize("cause", ["kill", "power cut"])
+def test_a_killed_writer_leaves_the_previous_result_or_the_new_one(tmp_path: Path, cause: str) -> None:
+    outcomes = []
+    for step in range(5):
+        (saved := tmp_path / str(step) / "saved").mkdir(parents=True)
+        for name in ("both", "previous", "lost+found"):
+            (saved / name).write_text("old")
+        argv = [sys.executable, "-c", KILLED_WRITER, saved, str(step), cause]
+        assert subprocess.call(argv, start_new_session=True) == -signal.SIGKILL
+        if cause == "power cut":
+            recover(saved)
+        until(lambda saved=saved: not [*saved.glob(".*")], "the cleanup")
+        assert [*saved.parent.iterdir()] == [saved]
+        outcomes.append({path.name: path.read_text() for path in saved.iterdir()})
+    previous = {"both": "old", "previous": "old", "lost+found": "old"}
+    assert outcomes == [previous] * 3 + [{"both": "new", "keys": "new", "lost+found": "old"}] * 2
+
+
+def test_a_result_in_an_existing_directory_is_private_and_keeps_what_was_added_meanwhile(tmp_path: Path) -> None:
+    inode = tmp_path.stat().st_ino
+    with partial_directory(tmp_path) as partial:
+        (partial / "volumes").mkdir(0o755)
+        (tmp_path / "notes").touch()
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["notes", "volumes"]
+    assert (tmp_path.stat().st_ino, (tmp_path / "volumes").stat().st_mode & 0o777) == (inode, 0o700)
+
+
+def test_recovery_follows_no_link(tmp_path: Path) -> None:
+    (tmp_path / "other/file").mkdir(parents=True)
+    (scratch := tmp_path / "saved/.knarr.part-abcd1234").mkdir(parents=True)
+    (scratch / "ready").symlink_to(tmp_path / "other")
+    recover(tmp_path / "saved")
+    assert (tmp_path / "other/file").exists() and not scratch.exists()
+
+
+@pytest.mark.parametrize(
+    ("sizes", "room", "reason"),
+    [
+        ([4096, 1], capacity.Room(4096, 8192, 2, 4096), ""),
+        ([4097, 1], capacity.Room(4096, 8192, 2, 9999), "it needs about 12.3kB, but only 8.19kB are free"),
+        ([0, 0, 0], capacity.Room(4096, 8192, 2, 4096), "it needs about 3 inodes, but only 2 are free"),
+        ([1 << 32], capacity.Room(4096, None, None, (1 << 32) - 1), "files are limited to 4.29GB there"),
+        ([1 << 40], capacity.Room(4096, None, None, 1 << 60), ""),
+    ],
+)
+def test_what_does_not_fit_is_named(sizes: list[int], room: capacity.Room, reason: str) -> None:
+    found = capacity.shortage(sizes, room)
+    assert found.endswith(reason) and bool(found) == bool(reason)
+
+
+def test_the_estimate_of_an_archive_counts_holes_and_each_linked_file_once(tmp_path: Path) -> None:
+    (volume := tmp_path / "volume/inner").mkdir(parents=True)
+    (volume / "sparse").touch()
+    os.truncate(volume / "sparse", 1 << 20)
+    os.link(volume / "sparse", volume / "second")
+    (volume / "outside").symlink_to("/usr")
+    volume_archives._pack(volume.parent, tmp_path / "volume.tar")
+    assert 0 <= (tmp_path / "volume.tar").stat().st_size - capacity.archive_size(volume.parent) < 4096
+
+
+def test_a_restore_names_the_anonymous_volumes(tmp_path: Path) -> None:
+    layout, old, anonymous, of_dev = Layout(tmp_path / "state"), "a" * 64, "b" * 64, "c" * 64
+    labels = {old: None, anonymous: {anonymous_volumes.LABEL: ""}, of_dev: {"knarr.dev/mount": "db:/a"}, "named": {}}
+    for name, own in labels.items():
+        (layout.volumes / name / "_data").mkdir(parents=True)
+        if own is not None:
+            (layout.volumes / name / "volume.json").write_text(json.dumps({"labels": own}))
+    uses = {anonymous: "/data in the container db"}
+    lines = anonymous_volumes.format_warning(anonymous_volumes.find_names(layout), uses).splitlines()
+    assert lines[1:-1] == [f"  {old}", f"  {anonymous} (was /data in the container db)"]
 
 
 def test_a_writer_removes_abandoned_scratch_directories_only(tmp_path: Path) -> None:
