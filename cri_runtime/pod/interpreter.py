@@ -25,9 +25,15 @@ SHIM = Path(__file__).parent.parent / "shim"
 @functools.cache
 def _sealed_executable() -> tuple[int, list[str]]:
     """A sealed copy of the file that the kernel executes, and its first arguments. A static Python is copied itself."""
-    with Path(sys.executable).open("rb") as file:
-        linker = elf.interpreter if (elf := read_elf(file)) else None
-    return sealed_memfd("shim", Path(linker or sys.executable).read_bytes()), [sys.executable] * (2 if linker else 1)
+    python = Path(sys.executable).resolve()  # the linker takes $ORIGIN from this path, and would not follow a link
+    with python.open("rb") as file:
+        elf = read_elf(file)
+    if elf is None or not elf.interpreter:
+        return sealed_memfd("shim", python.read_bytes()), [str(python)]
+    # The shim has no environment, because its forks enter containers. Its Python may need the variable to start.
+    libraries = os.environ.get("LD_LIBRARY_PATH")
+    options = ["--library-path", libraries] if libraries else []
+    return sealed_memfd("shim", Path(elf.interpreter).read_bytes()), [str(python), *options, str(python)]
 
 
 def command() -> tuple[str, list[str]]:

@@ -7,9 +7,11 @@ import secrets
 import signal
 import socket
 import subprocess
+import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from knarr.cri_runtime.linux.sockets import bind_unix, connect_unix
 from knarr.cri_runtime.pod import interpreter
@@ -17,9 +19,10 @@ from knarr.cri_runtime.pod.errors import ShimFailed, SupervisorExited
 from knarr.cri_runtime.shim import messages
 from knarr.cri_runtime.shim.pod_setup import name_of
 from knarr.cri_runtime.shim.supervisor import SOCKET, SPARE
+from knarr.installation.portable import has_peer_closed
 from knarr.linux import compat, procfs
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
-from knarr.processes.subprocesses import wait_readable
+from knarr.processes.subprocesses import describe_failure, memory_file, wait_readable
 
 log = logging.getLogger(__name__)
 
@@ -28,6 +31,7 @@ Kind = dict[str, Any]
 KIND = ("network", "uts", "join", "ipc", "pid", "userns")
 """The fields of a pod that its supervisor needs to create the namespaces."""
 
+STDERR_FD = 2
 STOP_TIMEOUT_S = 30.0
 """How long a supervisor may take to kill its containers before the daemon terminates it, seconds."""
 RECONNECT_TIMEOUT_S = 30.0
@@ -131,9 +135,13 @@ class Connection:
 class Zygote:
     """The fork server for supervisors. Start it before any thread exists. If it has died it is started again."""
 
-    def __init__(self) -> None:
+    def __init__(self, launcher: str = "") -> None:
+        """``launcher`` is a program that executes its arguments. Containers inherit its AppArmor profile."""
+        self._launcher = launcher
         self._process: subprocess.Popen[bytes] | None = None
         self._socket: socket.socket | None = None
+        self._output: IO[bytes] | None = None
+        """What the process has printed during its start. After that, it writes to the daemon's log."""
 
     def start(self) -> None:
         """Start the process, unless it would not be allowed to create namespaces. Raises OSError."""
@@ -142,7 +150,29 @@ class Zygote:
         self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with child_end:
             executable, command = interpreter.command()
-            self._process = subprocess.Popen(command, executable=executable, stdin=child_end.fileno(), cwd="/", env={})
+            if self._launcher:
+                executable, command = self._launcher, [self._launcher, executable, *command[1:]]
+            self._output = memory_file()
+            self._process = subprocess.Popen(
+                command,
+                executable=executable,
+                stdin=child_end.fileno(),
+                stdout=STDERR_FD,
+                stderr=self._output,
+                cwd="/",
+                env={},
+            )
+
+    def failure(self) -> str:
+        """Why no pod can start, if the process has exited with an error of its own; otherwise an empty string."""
+        if self._socket is None or self._process is None or self._output is None:
+            return ""
+        if not has_peer_closed(self._socket.fileno()):
+            return ""
+        code = self._process.wait()
+        if code == -signal.SIGKILL:  # the next request starts another one
+            return ""
+        return f"the process that starts pods ({sys.executable}) {describe_failure(code, self._output)}"
 
     def supervisor(self, kind: Kind) -> socket.socket:
         """Fork a supervisor without a pod; returns the connection to it, which the caller closes. Raises OSError."""
@@ -155,7 +185,8 @@ class Zygote:
             except OSError:  # the zygote has died
                 self.close()
                 self.start()
-                self._request_fork(kind, child_end)
+                with suppress(ConnectionError):  # it has died again; the caller notices that, and asks for the cause
+                    self._request_fork(kind, child_end)
         return daemon_end
 
     def _request_fork(self, kind: Kind, connection: socket.socket) -> None:
@@ -171,6 +202,9 @@ class Zygote:
         if self._process:
             self._process.wait()
             self._process = None
+        if self._output:
+            self._output.close()
+            self._output = None
 
 
 class Supervisor:
@@ -198,8 +232,10 @@ class Supervisor:
             try:
                 ok, _ = await connection.request("pod", (listener.fileno(),), pod=pod)
                 (state / PID).write_text(str(ok["pid"]))
-            except BaseException:
+            except BaseException as err:
                 connection.close()
+                if isinstance(err, SupervisorExited) and (failure := zygote.failure()):
+                    raise ShimFailed("start the supervisor", 0, "", failure) from err
                 raise
         return Supervisor(connection, state, int(ok["pid"]))
 

@@ -88,7 +88,9 @@ class RuntimeService(RuntimeServiceServicer):
     async def Status(self, request: cri.StatusRequest, context: grpc.aio.ServicerContext) -> cri.StatusResponse:
         """Return the conditions RuntimeReady and NetworkReady, and the runtime's features."""
         response = cri.StatusResponse()
-        response.status.conditions.add(type="RuntimeReady", status=True)
+        failure = self._runtime.zygote.failure()
+        reason = "CannotStartPods" if failure else ""
+        response.status.conditions.add(type="RuntimeReady", status=not failure, reason=reason, message=failure)
         ready, reason, message = self._runtime.network.ready()
         response.status.conditions.add(type="NetworkReady", status=ready, reason=reason, message=message)
         for name in HANDLERS:

@@ -31,6 +31,7 @@ def main(connection: socket.socket) -> None:
     host_namespaces = HostNamespaces()
     empty_root = pause.empty_root()
     setns(host_namespaces.mounts)
+    os.dup2(1, 2)  # the daemon's log; until now, the daemon has kept the errors in order to report a failed start
     reader = messages.Reader(connection)
     # Forked pages stay shared until they are written to. The garbage collector writes to every object that it checks:
     # excluding those of this process saves 1.8 MiB per supervisor.

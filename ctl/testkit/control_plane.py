@@ -60,8 +60,8 @@ def control_plane(layout: Layout, options: Options, is_cancelled: Callable[[], b
         store, peer, grpc, rest = (reservations.enter_context(_reserve_address()) for _ in range(4))
         create_state(layout, options, hollow.settings(options.nodes))
         (layout.state_dir / hollow.STORE_URL).write_text(f"https://{store}")
-        if forks:
-            forks.read_ready()
+        if forks and not forks.read_ready():
+            forks = None  # each component then fails by itself, and its log shows the cause
         if not portable.CAN_RESERVE_PORTS:
             reservations.close()
         commands = {

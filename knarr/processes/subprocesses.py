@@ -17,6 +17,8 @@ from knarr.linux import compat
 CompletedProcess = subprocess.CompletedProcess[bytes]
 Process = subprocess.Popen[bytes]
 
+OUTPUT_LINES_MAX = 15
+
 
 def start(command: Sequence[str | os.PathLike[str]], **options: Any) -> Process:
     """Start a program and return once it runs. ``options`` are those of :class:`subprocess.Popen`. Raises OSError."""
@@ -29,9 +31,9 @@ async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **o
     ``options`` as for :func:`start`. Canceling kills the program and everything it started. Raises OSError.
     """
     with (
-        _memory_file(stdin) as stdin_file,
-        _memory_file() as out,
-        _memory_file() as err,
+        memory_file(stdin) as stdin_file,
+        memory_file() as out,
+        memory_file() as err,
     ):  # files, unlike pipes, need no reader
         process = start(command, stdin=stdin_file, stdout=out, stderr=err, start_new_session=True, **options)
         try:
@@ -72,7 +74,17 @@ def _set_ready(ready: "asyncio.Future[None]") -> None:
         ready.set_result(None)
 
 
-def _memory_file(content: bytes = b"") -> IO[bytes]:
+def describe_failure(code: int, output: IO[bytes]) -> str:
+    """How a process has exited, and the last lines that it wrote to the file ``output``."""
+    outcome = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
+    lines = _read(output).decode(errors="replace").strip().splitlines()[-OUTPUT_LINES_MAX:]
+    if not lines:
+        return f"{outcome}, without any output"
+    return f"{outcome}:" + "".join(f"\n  | {line}" for line in lines)
+
+
+def memory_file(content: bytes = b"") -> IO[bytes]:
+    """A file without a name, for the input or output of a process. The caller closes it. Raises OSError."""
     file = open(compat.memfd_create("program"), "w+b", buffering=0)  # noqa: PTH123, SIM115
     file.write(content)
     file.seek(0)

@@ -8,8 +8,6 @@ from ipaddress import IPv4Network, IPv6Network, ip_address
 from knarr.linux.constants import IP_FREEBIND, SO_MARK, SO_REUSEPORT, TCP_KEEPIDLE
 from knarr.linux.firewall.marks import MARK
 
-# linux/in.h; the socket module of Python 3.11 has no names for them.
-
 KEEPALIVE_IDLE_S = 60
 """How long a peer may be silent before the kernel probes it, seconds. A deleted pod does not close its connections."""
 

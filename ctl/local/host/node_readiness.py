@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, since_s: int) -> None:
     """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
 
-    Raises LocalClusterError after the deadline, or at once for a route conflict, which waiting does not resolve.
+    Raises LocalClusterError after the deadline, or at once for a route conflict or a runtime that cannot start pods.
     """
     from knarr.control.client import errors
 
@@ -51,6 +51,7 @@ async def _watch_until_ready(client: "Client", node: Node, since_s: int) -> bool
                 if _is_ready(event.object, since_s):
                     return True
                 _check_route(event.object, node.bridge)
+                _check_runtime(event.object, since_s)
     return False
 
 
@@ -70,3 +71,10 @@ def _check_route(node: "core.Node", bridge: str) -> None:
             conflict = route_conflict(bridge, IPv4Network(node.spec.podCIDR))
             if conflict and conflict in condition.message:
                 raise LocalClusterError(f"node {node.metadata.name} is not Ready: {conflict}")
+
+
+def _check_runtime(node: "core.Node", since_s: int) -> None:
+    """Raise LocalClusterError if the runtime responds, and reports that it is not ready."""
+    for condition in node.status.conditions:
+        if "RuntimeReady=false" in condition.message and condition.lastHeartbeatTime.seconds >= since_s:
+            raise LocalClusterError(f"node {node.metadata.name} is not Ready: {condition.message}")

@@ -21,7 +21,7 @@ from knarr.linux import procfs
 MANAGER = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager")
 NEEDED_UNITS = "network-online.target containerd.service"
 """The system's units that must still run while pods stop."""
-VARIABLES = ("PYTHONPATH", "XDG_DATA_HOME", "XDG_RUNTIME_DIR")
+VARIABLES = (*systemd.PYTHON_VARIABLES, "XDG_DATA_HOME", "XDG_RUNTIME_DIR")
 """The stop command needs these to find knarr and the cluster's sockets."""
 
 

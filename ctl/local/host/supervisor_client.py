@@ -19,7 +19,7 @@ from knarr.ctl.local.host import processes, stop_unit, systemd
 from knarr.ctl.local.host.readiness import waiting_for
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, Probe
-from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.supervisor.children import writable_log
 from knarr.ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
@@ -266,7 +266,8 @@ def supervise(cluster: LocalCluster, desired: Sequence[Component]) -> None:
         "renewal": [systemd.action("renew", layout), environment],
     }
     if (connection := _connect(layout, TIMEOUT_S)) is None:
-        raise LocalClusterError(f"the supervisor does not respond: see {layout.log(NAME)}")
+        log = layout.log(NAME)
+        raise ComponentFailed("the supervisor", "does not respond", log, processes.log_tail(log))
     connection.request(request)
     connection.close()
 

@@ -26,6 +26,8 @@ UNITS = CONFIG / "systemd/user" if IS_USER_UNIT else Path("/etc/systemd/system")
 RUNNING = Path("/run/systemd/system")
 """Exists while systemd is this host's init process (sd_booted(3))."""
 
+PYTHON_VARIABLES = ("PYTHONPATH", "LD_LIBRARY_PATH")
+"""Without these, Python may not find knarr or its own library."""
 SAVED_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "all_proxy", "ssl_cert_file", "ssl_cert_dir")
 """Environment variables, in upper or lower case, that ``ctl up`` saves for the components at boot."""
 
@@ -89,10 +91,10 @@ def _escape_byte(byte: int) -> str:
     return char if char.isascii() and (char.isalnum() or char in ":_.") else f"\\x{byte:02x}"
 
 
-def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") -> str:
-    """The unit of a cluster. Pure."""
+def unit_text(layout: Layout, supervisor: Sequence[str], environment: Mapping[str, str] | None = None) -> str:
+    """The unit of a cluster, which keeps the PYTHON_VARIABLES of ``environment``. Pure."""
     state_dir = str(layout.state_dir.absolute())
-    variables = [f"PYTHONPATH={python_path}"] if python_path else []
+    variables = [f"{name}={value}" for name, value in (environment or {}).items() if name in PYTHON_VARIABLES and value]
     if IS_USER_UNIT and layout.is_default:  # the user's systemd may lack a variable of the user's shell
         variables.append(f"XDG_DATA_HOME={layout.state_dir.parent}")
     return (USER_UNIT if IS_USER_UNIT else UNIT).format(
@@ -146,7 +148,7 @@ def install(layout: Layout, supervisor: Sequence[str]) -> None:
             "--boot needs systemd, which is not running here: configure this host's init to run 'ctl up'"
         )
     name = unit_name(layout)
-    text = unit_text(layout, supervisor, os.environ.get("PYTHONPATH", ""))
+    text = unit_text(layout, supervisor, os.environ)
     file = UNITS / name
     if not file.exists() or file.read_text() != text:
         UNITS.mkdir(parents=True, exist_ok=True)

@@ -31,7 +31,6 @@ Two file locks make this safe for concurrent commands. The kernel releases both 
 """
 
 import asyncio
-import errno
 import fcntl
 import functools
 import json
@@ -60,8 +59,10 @@ from knarr.ctl.local.state.owned_files import check_unused
 from knarr.linux import compat, procfs
 from knarr.linux import constants as linux
 from knarr.linux.host_access import SHIFT
-from knarr.linux.mount import mount, mount_sysfs
+from knarr.linux.host_profiles import SECURITYFS
+from knarr.linux.mount import mount, mount_sysfs, move_mount, open_tree
 from knarr.linux.paths import Held
+from knarr.processes.subprocesses import describe_failure, memory_file
 from knarr.storage.disk_reserve import make_room
 from knarr.storage.files import make_directory
 from knarr.storage.stored_records import from_stored
@@ -245,13 +246,18 @@ def _start_keeper(layout: Layout, before: Record, member: int) -> Record:
         )
     scope = [] if member else cgroup.scope_command(systemd.unit_name(layout))
     argv = [*scope, *keeper_command(str(layout.state_dir), NAMESPACES, member)]
-    quiet = subprocess.DEVNULL
-    child = subprocess.Popen(argv, stdin=quiet, stdout=subprocess.PIPE, stderr=quiet, cwd="/", start_new_session=True)
-    assert child.stdout is not None
-    try:
+    with memory_file() as errors:
+        child = subprocess.Popen(
+            argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors, cwd="/", start_new_session=True
+        )
+        assert child.stdout is not None
         with child.stdout:
-            if code := int(child.stdout.readline() or errno.ESRCH):
-                raise OSError(code, os.strerror(code))
+            result = child.stdout.readline()
+        if not result:
+            raise LocalClusterError(f"the namespace keeper {describe_failure(child.wait(), errors)}")
+    try:
+        if code := int(result):
+            raise OSError(code, os.strerror(code))
         if not member:
             id_mapping.write_maps(child.pid, ranges)
         elif before.has_cgroup:
@@ -296,12 +302,25 @@ def _set_up_namespaces(has_cgroup: bool) -> None:
     """Set up new namespaces like a freshly booted host. Raises OSError."""
     inert = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC
     loopback_up()
-    mount_sysfs("/sys", inert)  # the host's sysfs shows the host's network interfaces
+    with _kept_visible(SECURITYFS):  # 'ctl why' reads the host's AppArmor profiles there
+        mount_sysfs("/sys", inert)  # the host's sysfs shows the host's network interfaces
     if has_cgroup:
         mount("cgroup2", str(cgroup.TOP), "cgroup2", inert)
     else:
         mount(NO_CGROUPS, str(cgroup.TOP), "tmpfs", inert, "mode=755")
     mount("", "/", "", linux.MS_REC | linux.MS_SHARED)  # for volumes with mount propagation
+
+
+@contextmanager
+def _kept_visible(path: Path) -> Iterator[None]:
+    """Mount what is at ``path`` there again after the block has covered it, if it is a mount. Raises OSError."""
+    if not os.path.ismount(path):
+        yield
+        return
+    with Held(open_tree(str(path))) as tree:
+        yield
+        with Held(os.open(path, os.O_PATH | os.O_CLOEXEC)) as target:
+            move_mount(tree, target, str(path))
 
 
 def _destroy_namespaces(keeper: Process) -> None:

@@ -33,7 +33,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path, state_dir: str) -> None:
         pytest.skip("needs root")
     layout = Layout(Path(state_dir))
     unit = tmp_path / "knarr-test.service"
-    unit.write_text(systemd.unit_text(layout, supervisor(layout).argv, python_path="/a b"))
+    unit.write_text(systemd.unit_text(layout, supervisor(layout).argv, {"PYTHONPATH": "/a b"}))
     result = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")
 

@@ -1,0 +1,65 @@
+"""Containers start on a Python that finds a library in an unusual way, and a helper that cannot start is explained."""
+
+import re
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+import pytest
+from support.rootless_host import PROJECT, Computer
+
+pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(300), pytest.mark.needs("newuidmap", "busybox")]
+
+LIBRARY = "libexpat.so.1"
+"""Debian's Python needs it, without versioned symbols. The names that replace it have the same length."""
+
+
+@pytest.fixture
+def host():
+    with Computer() as host:
+        try:
+            yield host
+        finally:
+            host.ctl("down", "--purge", "--timeout=0")
+
+
+def environment_of(directory: Path, program: bytes) -> Path:
+    """Create a virtual environment whose Python is a link to this program, and return that link."""
+    for name in ("base/bin", "venv/bin", f"venv/lib/python{sysconfig.get_python_version()}/site-packages"):
+        (directory / name).mkdir(parents=True)
+    (directory / "base/lib").symlink_to(f"{sys.base_prefix}/lib")
+    (directory / "base/bin/python3").write_bytes(program)
+    (directory / "base/bin/python3").chmod(0o755)
+    (directory / "venv/bin/python").symlink_to(directory / "base/bin/python3")
+    (directory / "venv/pyvenv.cfg").write_text(f"home = {directory}/base/bin\n")
+    site = next(directory.glob("venv/lib/*/site-packages"))
+    (site / "knarr.pth").write_text(f"{PROJECT}\n{sysconfig.get_path('purelib')}\n")
+    return directory / "venv/bin/python"
+
+
+@pytest.mark.parametrize("name", ["$ORIGIN/expat", "libother.so.1"])
+def test_a_container_starts_on_a_python_with_a_library_of_its_own(host, name):
+    program = Path(sys.executable).read_bytes()
+    if LIBRARY.encode() not in program:
+        pytest.skip("needs Debian's Python")
+    python = environment_of(host.directory, program.replace(f"{LIBRARY}\0".encode(), f"{name}\0".encode(), 1))
+    libraries = subprocess.run(["ldd", sys.executable], capture_output=True, text=True, check=True).stdout
+    (host.directory / "base/bin" / Path(name).name).symlink_to(re.search(rf"{LIBRARY} => (\S+)", libraries)[1])
+    variables = [] if "ORIGIN" in name else [f"LD_LIBRARY_PATH={host.directory}/base/bin"]
+    host.run(*variables, str(python), "-m", "knarr.ctl", "up")
+    host.ctl("image", "from-host", "busybox", "--tag=box:1")
+    assert "LD_LIBRARY_PATH" not in host.ctl("container", "run", "--rm", "box:1", "busybox", "env")
+
+
+@pytest.mark.parametrize(
+    ("file", "helper"),
+    [("cri_runtime/shim/zygote.py", "starts pods"), ("ctl/local/host/rootless/holder.py", "namespace keeper")],
+)
+def test_the_error_shows_what_a_helper_has_printed(host, file, helper):
+    broken = host.directory / "broken.py"
+    broken.write_text("raise SystemExit('no such library')\n")
+    mount = ["nsenter", "-t", str(host.pid), "-m"]
+    subprocess.run([*mount, "mount", "--bind", broken, PROJECT / file], check=True)
+    result = host.run("ctl", "up", check=False)
+    assert result.returncode == 1 and re.search(rf"{helper}.* exited with code 1:\n  \| no such library", result.stderr)
