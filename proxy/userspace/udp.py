@@ -12,9 +12,10 @@ import socket
 from collections import OrderedDict
 from typing import Any
 
+from knarr.linux.constants import IP_FREEBIND, IP_PKTINFO
 from knarr.proxy.planning.balancer import Balancer, Slot
 from knarr.proxy.userspace.reactor import Timer
-from knarr.proxy.userspace.sockets import IP_FREEBIND, IP_PKTINFO, Networks, admits, family_of, mark_for_firewall
+from knarr.proxy.userspace.sockets import Networks, admits, family_of, mark_for_firewall
 from knarr.proxy.userspace.tcp import DataPath
 
 IDLE_S = 120.0
