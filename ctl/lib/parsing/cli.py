@@ -102,7 +102,8 @@ class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as 
     def bind(self, name: str, annotation: object) -> Parameter:
         """The declaration for the function's parameter ``name``, of which this is the default."""
         attributes = dict(self.attributes)
-        kind = str(getattr(annotation, "__name__", annotation)).removesuffix(" | None")  # it may be a string already
+        text = annotation.__name__ if isinstance(annotation, type) else str(annotation)  # a union, or a string already
+        kind = text.removesuffix(" | None")
         if kind in NUMBERS:
             attributes.setdefault("type", NUMBERS[kind])
         elif kind == "bool" and not self.is_flag and "type" not in attributes:
