@@ -10,14 +10,14 @@ other, killed and paused (``knarr.ctl.lab``).
 import json
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
+from knarr.ctl.client.client_class import client_class
 from knarr.ctl.client.context import environment_for
-from knarr.ctl.lib.errors import CtlError, explain
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.host.port_offset import free_offset, release_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
@@ -25,7 +25,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import read_settings
 from knarr.ctl.local.upstream.download import resolve_programs
-from knarr.installation import portable
+from knarr.installation import installed, portable
 
 if TYPE_CHECKING:
     from knarr.control.client import Client
@@ -146,7 +146,7 @@ class Cluster:
         if self._lab or machine:
             return self._pick_machine(machine).run("ctl", *words, stdin=stdin, timeout=timeout_s)
         return subprocess.run(
-            [sys.executable, "-P", "-m", "knarr.ctl", *words],
+            [installed.python, "-P", "-m", "knarr.ctl", *words],
             env=environment_for(self.state_dir),
             input=stdin,
             stdin=subprocess.DEVNULL if stdin is None else None,
@@ -171,17 +171,13 @@ class Cluster:
     def client(self) -> "Client":
         """An asyncio client of the API, with admin permissions; use it with ``async with``.
 
-        Raises CtlError if the program has imported another package named ``control`` or ``protos``.
+        Raises CtlError if knarr is installed in another environment than the program.
         """
-        try:
-            from knarr.control.client import Client
-        except ImportError as err:
-            raise CtlError((explain(err) or str(err)).removeprefix("error: ")) from err
-
+        new_client = client_class()
         if self._lab:
             planes = self._lab.planes()
             servers = [read_settings(plane.layout).at(plane.address, "apiserver") for plane in planes]
-            return Client(servers, tls=self._pick_machine().layout.admin_tls())
+            return new_client(servers, tls=self._pick_machine().layout.admin_tls())
         return client_of(LocalCluster.load(self.layout))
 
     @property

@@ -17,6 +17,7 @@ from knarr.ctl.lab import timeline
 from knarr.ctl.lab.machine import Machine
 from knarr.ctl.lab.switch import Cut
 from knarr.ctl.lab.timeline import Entry
+from knarr.installation import installed
 
 if TYPE_CHECKING:
     from knarr.protos.k8s import core_v1_pb2 as core
@@ -28,7 +29,7 @@ RETRY_S = 1.0
 
 def start_publisher(machine: Machine, directory: Path) -> None:
     """Start the publisher in ``machine``. It exits when the machine stops."""
-    argv = machine.words(sys.executable, "-P", "-m", __name__, str(directory))
+    argv = machine.words(installed.python, "-P", "-m", __name__, str(directory))
     subprocess.run(
         ["sh", "-c", '"$@" >/dev/null 2>&1 &', "send", *argv],
         env=machine.environment(),

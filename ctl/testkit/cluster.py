@@ -6,7 +6,6 @@ import os
 import re
 import shlex
 import subprocess
-import sys
 import tempfile
 import time
 import warnings
@@ -26,7 +25,7 @@ from knarr.ctl.testkit.namespace import Namespace
 from knarr.ctl.testkit.options import Options, resolve_options
 from knarr.ctl.testkit.portability import recorded_leniencies
 from knarr.ctl.testkit.rest import TIMEOUT_S, RestClient
-from knarr.installation import portable
+from knarr.installation import installed, portable
 from knarr.linux.compat import spawn_session
 
 PREFIX = "knarr-test-"
@@ -136,7 +135,7 @@ class TemporaryCluster:
         images = Path(os.environ.get("KNARR_STATE_DIR") or defaults.STATE_DIR).absolute()
         options = Options(self.nodes, self.containers, self._node_specs, self._snapshot, **self._programs)
         arguments = {"owner": self._owner, "options": asdict(options), "images": str(images)}
-        argv = [sys.executable, "-P", "-m", "knarr.ctl.testkit.keeper", str(self._directory), json.dumps(arguments)]
+        argv = [installed.python, "-P", "-m", "knarr.ctl.testkit.keeper", str(self._directory), json.dumps(arguments)]
         with self._keeper_log.open("ab") as log:
             fcntl.flock(log, fcntl.LOCK_EX)
             streams = [
@@ -158,7 +157,7 @@ class TemporaryCluster:
         if not self.kubeconfig.exists():
             raise CtlError("the test cluster is not running: call start() before save()")
         cluster = {"containers": self.containers, "nodes": self.nodes, "node_specs": self._node_specs, **self._programs}
-        argv = [sys.executable, "-P", "-m", "knarr.ctl.testkit.snapshots.save", str(self.state_dir)]
+        argv = [installed.python, "-P", "-m", "knarr.ctl.testkit.snapshots.save", str(self.state_dir)]
         argv += [str(Path(directory).resolve()), json.dumps({"cluster": cluster, "resume": resume})]
         result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         if result.returncode:

@@ -7,7 +7,6 @@ into the test's process that could conflict with the packages of the project und
 import json
 import os
 import subprocess
-import sys
 import tempfile
 import time
 import warnings
@@ -19,12 +18,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from knarr.containers.leniencies import PortabilityWarning
-from knarr.ctl.lib.errors import CtlError, explain
+from knarr.ctl.client.client_class import client_class
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from knarr.ctl.testkit import report
 from knarr.ctl.testkit.environment import apply_variables
 from knarr.ctl.testkit.portability import printed_leniencies
 from knarr.ctl.testkit.pull_policy import apply_arguments
+from knarr.installation import installed
 
 if TYPE_CHECKING:
     from knarr.control.client import Client
@@ -206,7 +207,7 @@ class Namespace:
                 *flags,
             ]
             result = subprocess.run(
-                [sys.executable, "-P", "-m", "knarr.ctl.testkit.chart", *argv],
+                [installed.python, "-P", "-m", "knarr.ctl.testkit.chart", *argv],
                 env=self._environment(),
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
@@ -291,7 +292,7 @@ class Namespace:
         """
         __tracebackhide__ = True
         self._require_containers("a URL")
-        argv = [sys.executable, "-P", "-m", "knarr.ctl.testkit.url", str(self.kubeconfig), target, str(port or "")]
+        argv = [installed.python, "-P", "-m", "knarr.ctl.testkit.url", str(self.kubeconfig), target, str(port or "")]
         with tempfile.TemporaryFile("w+", errors="replace") as errors:
             child = subprocess.Popen(
                 [*argv, str(self._seconds(timeout))],
@@ -357,7 +358,7 @@ class Namespace:
         if words and words[0] in RUNTIME_COMMANDS:
             self._require_containers(f"'ctl {words[0]}'")
         result = subprocess.run(
-            [sys.executable, "-P", "-m", "knarr.ctl", f"--config={self.kubeconfig}", *words],
+            [installed.python, "-P", "-m", "knarr.ctl", f"--config={self.kubeconfig}", *words],
             env=self._environment(),
             input=stdin or "",
             capture_output=True,
@@ -379,11 +380,7 @@ class Namespace:
 
     def client(self) -> "Client":
         """Return an asyncio client of the API, with the administrator's permissions. Use it with ``async with``."""
-        try:
-            from knarr.control.client import Client
-        except ImportError as err:
-            raise CtlError((explain(err) or str(err)).removeprefix("error: ")) from err
-        return Client.from_config(self.kubeconfig)
+        return client_class().from_config(self.kubeconfig)
 
     @cached_property
     def kubeconfig(self) -> Path:

@@ -1,0 +1,22 @@
+"""Loads the API client, the only part of the test kit that needs knarr's dependencies in the test's process."""
+
+import sys
+from typing import TYPE_CHECKING
+
+from knarr.ctl.lib.errors import CtlError
+from knarr.installation import installed
+
+if TYPE_CHECKING:
+    from knarr.control.client import Client
+
+
+def client_class() -> "type[Client]":
+    """Raises CtlError if knarr is installed in another environment than this program."""
+    if installed.python != sys.executable:
+        raise CtlError(
+            "client() needs knarr's versions of protobuf and grpcio, and knarr is installed in another environment: "
+            "use get(), ctl(), or a Kubernetes client with the kubeconfig"
+        )
+    from knarr.control.client import Client
+
+    return Client
