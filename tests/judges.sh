@@ -74,6 +74,8 @@ from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose
 from_conda helm3 helm:kubernetes-helm=3
 from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server
 command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
+"$venv/bin/python" "$(dirname "$0")/versions/downloads.py" ||
+    echo "tests: a download has failed, so the tests of installations will skip"
 if [ $# != 0 ]; then # only the long tests run these
     from_conda tools tilt:tilt k9s:k9s traefik:traefik
     from_conda kubernetes-oldest kube-apiserver:kubernetes-server=1.31

@@ -31,7 +31,7 @@ def installed(commit: str) -> Iterator[tuple[Path, Path]]:
     with folder() as ours, folder() as theirs:
         ours.chmod(0o755)
         for package in PACKAGES:
-            shutil.copytree(PROJECT / package, ours / package)
+            shutil.copytree(PROJECT / package, ours / package, symlinks=True)
         for tree in (ours, unpack(commit, theirs)):
             for directory in ("tests", "examples"):
                 shutil.copytree(PROJECT / directory, tree / directory)

@@ -130,6 +130,7 @@ def short_name(command: str) -> str:
     words = command.split() or ["?"]
     if "-m" in words:
         module, *arguments = words[words.index("-m") + 1 :]
+        module = module.removeprefix("knarr.")
         return arguments[0] if module == "control" else module
     scripts = [word.removesuffix("/__main__.py") for word in words if "/" in word and "python" not in Path(word).name]
     return Path(scripts[0] if "python" in words[0] and scripts else words[0]).name

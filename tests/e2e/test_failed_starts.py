@@ -53,13 +53,17 @@ def test_a_container_starts_on_a_python_with_a_library_of_its_own(host, name):
 
 
 @pytest.mark.parametrize(
-    ("file", "helper"),
-    [("cri_runtime/shim/zygote.py", "starts pods"), ("ctl/local/host/rootless/holder.py", "namespace keeper")],
+    ("file", "message"),
+    [
+        ("cri_runtime/shim/zygote.py", "the process that starts pods .* exited with code 1"),
+        ("ctl/local/host/rootless/holder.py", "the namespace keeper exited with code 1"),
+        ("proxy/worker.py", "the data plane has exited during its start"),
+    ],
 )
-def test_the_error_shows_what_a_helper_has_printed(host, file, helper):
+def test_the_error_shows_what_a_helper_has_printed(host, file, message):
     broken = host.directory / "broken.py"
     broken.write_text("raise SystemExit('no such library')\n")
     mount = ["nsenter", "-t", str(host.pid), "-m"]
     subprocess.run([*mount, "mount", "--bind", broken, PROJECT / file], check=True)
     result = host.run("ctl", "up", check=False)
-    assert result.returncode == 1 and re.search(rf"{helper}.* exited with code 1:\n  \| no such library", result.stderr)
+    assert result.returncode == 1 and re.search(message, result.stderr) and "  | no such library" in result.stderr

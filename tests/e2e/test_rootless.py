@@ -86,7 +86,7 @@ class OnDebian(User):
             subprocess.run(argv, check=True, env=isolation.with_proxies())
 
     def _passages(self) -> list[str]:
-        shutil.copytree(PROJECT, self.home / "source", ignore=NO_SOURCE)
+        shutil.copytree(PROJECT, self.home / "source", symlinks=True, ignore=NO_SOURCE)
         directory = self.directory
         return [
             f"chown -R {USER}:{USER} {self.home}; cd {directory}; mkdir root upper work; cp -r etc upper",
@@ -284,6 +284,41 @@ def test_with_one_id_an_entrypoint_restarts_itself_as_another_user(one: User, sy
     script = f'if [ "$(id -u)" = 0 ]; then chown 999 /; exec {tool} sh -ec "$0"; fi'
     script += "; echo $$ $(id -u) $(id -g) $(stat -c %u /)"
     assert one.ctl("container", "run", "--rm", "entrypoint:1", "sh", "-ec", script, script) == "1 999 998 999\n"
+
+
+CAPABILITIES_AFTER_A_CHANGE = """
+import ctypes, os, sys, threading
+
+SHOW = "print(*(line for line in open('/proc/self/status') if line.startswith('Cap')), sep='', end='', flush=True)"
+WRITE = "import os; os.system('echo written >/proc/$PPID/fd/1')"
+
+def daemon():
+    os.setgid(999), os.setuid(999), exec(SHOW)
+
+def like_gosu():
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
+    os.setgid(999), os.setuid(999), os.execv(sys.executable, ["python3", "-c", f"{SHOW}; {WRITE}"])
+
+def without_a_bounding_capability():
+    ctypes.CDLL(None).prctl(24, 0, 0, 0, 0), like_gosu()
+
+def with_securebits():
+    ctypes.CDLL(None).prctl(28, 4, 0, 0, 0), daemon()
+
+for scenario in daemon, like_gosu, without_a_bounding_capability, with_securebits:
+    reader, writer = os.pipe()
+    os.fchmod(writer, 0o666)
+    if not os.fork():
+        os.dup2(writer, 1), scenario(), os._exit(0)
+    os.close(writer), print(scenario.__name__, open(reader).read(), flush=True), os.wait()
+"""
+
+
+def test_with_one_id_a_change_of_the_user_leaves_the_same_capabilities(many: User, one: User) -> None:
+    run = ("container", "run", "--rm", "python:host", "python3", "-c", CAPABILITIES_AFTER_A_CHANGE)
+    expected = many.ctl(*run)
+    assert expected.count("written") == 2 and expected.count("CapPrm:\t0000000000000000") == 3
+    assert one.ctl(*run) == expected
 
 
 def test_ids_are_not_emulated_with_subordinate_ids(many: User) -> None:

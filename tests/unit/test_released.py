@@ -28,7 +28,7 @@ PUBLIC_MODULES = (
     *("knarr", "control.client", "control.client.errors", "control.api.kinds", "control.api.meta", "control.api.codec"),
     *("ctl.lab.cluster", "ctl.fixture", "protos.serving", "raftstore.client", "raftstore.replicated"),
 )
-"""The modules that the docs or examples import."""
+"""The modules that the docs or examples import, by the names that they were released with."""
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 
@@ -74,8 +74,8 @@ def python_names() -> Iterator[Line]:
 def is_defined_in(module: Any, key: str) -> bool:
     """Whether a name is public, and not just imported. protos.serving consists of imports."""
     value = getattr(module, key)
-    origin = getattr(value, "__module__", module.__name__)
-    is_own = origin.startswith(PACKAGES if module.__name__ == "protos.serving" else module.__name__)
+    origin = str(getattr(value, "__module__", module.__name__))
+    is_own = origin.startswith(PACKAGES if module.__name__ == "knarr.protos.serving" else module.__name__)
     return is_own and not key.startswith("_") and key != "TYPE_CHECKING" and not inspect.ismodule(value)
 
 

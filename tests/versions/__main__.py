@@ -27,11 +27,10 @@ LOAD = """
 import importlib, pkgutil, sys, warnings
 warnings.simplefilter("error", SyntaxWarning)
 count = 0
-for name in ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl"):
-    for module in pkgutil.walk_packages(importlib.import_module(name).__path__, name + "."):
-        if not module.name.endswith("__main__") and module.name not in sys.argv[1:]:
-            importlib.import_module(module.name)
-            count += 1
+for module in pkgutil.walk_packages(importlib.import_module("knarr").__path__, "knarr."):
+    if not module.name.endswith("__main__") and module.name not in sys.argv[1:]:
+        importlib.import_module(module.name)
+        count += 1
 print(count, "modules load")
 """
 NOT_INSTALLED = ("knarr.protos.generate", "knarr.ctl.fixture", "knarr.pytest_plugin")
@@ -55,9 +54,8 @@ def main() -> int:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="versions-", dir="/var/tmp") as directory:
         workdir = Path(directory)
-        source = shutil.copytree(
-            PROJECT, workdir / "source", ignore=NO_SOURCE
-        )  # a build leaves files beside its source
+        # A build leaves files beside its source.
+        source = shutil.copytree(PROJECT, workdir / "source", symlinks=True, ignore=NO_SOURCE)
         shutil.rmtree(source / "build", ignore_errors=True)  # left by an earlier build in the checkout
         _run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(workdir), str(source)], workdir)
         rounds: list[tuple[str, Sequence[str]]] = []

@@ -1,17 +1,15 @@
 """Supervisors outlive an upgrade, so the daemon starts processes in the pods of a released version."""
 
-import shutil
-import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support import releases
 
 from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
 
-ROOT, RELEASED = Path(__file__).parents[3], "0d933ba"
 IDS = [{"host_id": 1 << 20, "length": 65536}]
 USERS = {"mode": cri.POD, "uids": IDS, "gids": IDS}
 
@@ -19,12 +17,7 @@ USERS = {"mode": cri.POD, "uids": IDS, "gids": IDS}
 def test_the_pods_of_a_released_version_accept_execs_and_containers(
     own_runtime: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    archive = ["git", "-C", str(ROOT), "archive", RELEASED, "cri_runtime", "knarr"]
-    packed = subprocess.run(archive, capture_output=True, check=False)
-    if packed.returncode:
-        pytest.skip(f"this checkout lacks commit {RELEASED}")
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=packed.stdout, check=True)
-    shutil.copytree(ROOT / "protos", tmp_path / "protos")
+    releases.unpack(releases.BEFORE_ENGINE, tmp_path)
     own_runtime.stop()
     with monkeypatch.context() as older:
         older.chdir(tmp_path)

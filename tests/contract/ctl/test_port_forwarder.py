@@ -29,7 +29,7 @@ from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 pytestmark = pytest.mark.root
 
 ENSURE = (
-    "import sys, pathlib, ctl.local.host.port_forwarder.start as s; "
+    "import sys, pathlib, knarr.ctl.local.host.port_forwarder.start as s; "
     "h = pathlib.Path.home(); s.ensure(int(sys.argv[1]), h, h / 'log')"
 )
 BOTH = pytest.mark.parametrize("protocol", [TCP, UDP], ids=["tcp", "udp"])

@@ -152,7 +152,8 @@ def test_pruning_the_cache_frees_its_layers_and_leaves_images(client: docker.Doc
 
 
 def test_buildkit_is_loaded_only_when_a_client_uses_it() -> None:
-    code = "import sys, cri_runtime.engine.service, cri_runtime.engine.build.classic; print(*sys.modules)"
+    code = "import sys, knarr.cri_runtime.engine.service, knarr.cri_runtime.engine.build.classic\n"
+    code += "print(*sys.modules)"
     assert (
         "buildkit"
         not in subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout

@@ -413,7 +413,7 @@ def test_names_are_preserved_in_any_locale(tmp_path: Path) -> None:
     path = tmp_path / "config"
     path.write_text("contexts:\n- name: Büro\n  context: {cluster: x}\n", encoding="utf-8")
     edit = "config.update({'current-context': 'x'})"
-    program = "import sys, pathlib, ctl.client.kubeconfig as k\n"
+    program = "import sys, pathlib, knarr.ctl.client.kubeconfig as k\n"
     program += f"k.change(pathlib.Path(sys.argv[1]), lambda config: {edit})"
     locale = {**os.environ, "LC_ALL": "C", "PYTHONCOERCECLOCALE": "0"}
     subprocess.run([sys.executable, "-X", "utf8=0", "-c", program, path], env=locale, check=True)

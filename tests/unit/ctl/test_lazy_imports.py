@@ -31,46 +31,46 @@ def modules_of(*args: str) -> set[str]:
         ("--help", "click", "grpc asyncio google.protobuf ctl.container.group ctl.image.group"),
         (
             "container ps",
-            "knarr.ctl.container.listing",
+            "ctl.container.listing",
             "click control protos google http ctl.container.create ctl.cri.containers grpc asyncio yaml",
         ),
-        ("container run --help", "knarr.ctl.container.create", "knarr.ctl.container.listing grpc control.client"),
+        ("container run --help", "ctl.container.create", "ctl.container.listing grpc control.client"),
         (
             "container rm a",
-            "knarr.ctl.container.lifecycle",
+            "ctl.container.lifecycle",
             "click ctl.client.docker.streams grpc asyncio control.client",
         ),
         (
             "image push a",
-            "knarr.ctl.image.transfer knarr.rpc.lite_protobuf",
+            "ctl.image.transfer rpc.lite_protobuf",
             "click google dataclasses inspect ctl.projects.build.commands ctl.cri asyncio json logging subprocess",
         ),
-        ("image build .", "knarr.ctl.projects.build.commands knarr.rpc.lite_protobuf", "click google grpc asyncio"),
+        ("image build .", "ctl.projects.build.commands rpc.lite_protobuf", "click google grpc asyncio"),
         (
             "image ls",
-            "knarr.ctl.image.listing",
+            "ctl.image.listing",
             "click google ctl.image.transfer ctl.cri.containers grpc asyncio",
         ),
         (
             "get pods -o yaml",
-            "knarr.control.client protos.k8s.core_v1_pb2",
+            "control.client protos.k8s.core_v1_pb2",
             "click grpc asyncio logging yaml control.api.formats.jsonpath control.client.informer ctl.container "
-            "knarr.protos.k8s.apps_v1_pb2 protos.cri aiohttp raftstore cri_runtime",
+            "protos.k8s.apps_v1_pb2 protos.cri aiohttp raftstore cri_runtime",
         ),
         (
             "delete deployment a",
-            "knarr.protos.k8s.apps_v1_pb2",
+            "protos.k8s.apps_v1_pb2",
             "click grpc asyncio logging yaml protos.k8s.batch_v1_pb2",
         ),
-        ("create job a --image=b", "knarr.protos.k8s.batch_v1_pb2", "click grpc asyncio yaml"),
-        ("logs a", "knarr.protos.knarr.stream_pb2", "click grpc asyncio yaml ctl.lib.console.streams"),
+        ("create job a --image=b", "protos.k8s.batch_v1_pb2", "click grpc asyncio yaml"),
+        ("logs a", "protos.knarr.stream_pb2", "click grpc asyncio yaml ctl.lib.console.streams"),
         ("exec a ls", "grpc asyncio ctl.lib.console.streams", "click yaml"),
-        ("version --client", "knarr.ctl.verbs.version", "click grpc protos.k8s yaml"),
-        ("up --help", "knarr.ctl.admin.up", "pyroute2 aiohttp"),
+        ("version --client", "ctl.verbs.version", "click grpc protos.k8s yaml"),
+        ("up --help", "ctl.admin.up", "pyroute2 aiohttp"),
     ],
 )
 def test_a_command_imports_what_it_uses(words: str, used: str, unused: str) -> None:
-    modules = modules_of(*words.split())
+    modules = {name.removeprefix("knarr.") for name in modules_of(*words.split())}
     assert set(used.split()) <= modules
     assert not {name for name in modules for part in unused.split() if name == part or name.startswith(f"{part}.")}
 
@@ -80,6 +80,8 @@ def test_a_push_imports_no_slow_modules() -> None:
         command = [sys.executable, "-c", f"{statement}; import sys; print(*sys.modules)"]
         return set(subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout.split())
 
-    loaded = modules_after("import knarr.ctl.main, ctl.lib.errors, ctl.image.transfer") - modules_after("pass")
-    external = {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")}
+    loaded = modules_after("import knarr.ctl.main, knarr.ctl.lib.errors, knarr.ctl.image.transfer") - modules_after(
+        "pass"
+    )
+    external = {name for name in loaded if name.partition(".")[0] != "knarr"}
     assert external <= {"__future__", "_socket", "_struct", "gc", "struct", "types"}

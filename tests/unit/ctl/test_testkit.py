@@ -136,7 +136,7 @@ def test_the_plugin_and_the_helpers_load_little() -> None:
         import knarr.pytest_plugin
         print(*sorted(set(sys.modules) - before))
         import knarr.ctl.testkit.cluster
-        print(*sorted({"control", "protos", "grpc", "google"} & set(sys.modules)))
+        print(*sorted({"knarr.control.client", "knarr.protos", "grpc", "google"} & set(sys.modules)))
     """
     output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     assert output == "knarr knarr.pytest_plugin\n\n"

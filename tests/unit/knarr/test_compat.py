@@ -1,16 +1,13 @@
-"""Fallbacks for features that some Python builds lack. ``tests/versions`` runs the demo with such a build."""
+"""Fallbacks for features that some Python builds lack. tests/e2e/test_installation.py runs on such builds."""
 
 import fcntl
 import os
-import re
 import signal
-from pathlib import Path
 
 import pytest
 
 from knarr.linux import compat
-
-ROOT = Path(compat.__file__).parents[2]
+from knarr.linux.constants import SPLICE_F_NONBLOCK
 
 
 @pytest.fixture(params=["complete", "portable"], autouse=True)
@@ -19,7 +16,7 @@ def python_build(request, monkeypatch):
         raise NotImplementedError
 
     if request.param == "portable":
-        for name in ("os.pidfd_open", "os.memfd_create", "os.RWF_DSYNC", "signal.pidfd_send_signal"):
+        for name in ("os.pidfd_open", "os.memfd_create", "os.RWF_DSYNC", "os.splice", "signal.pidfd_send_signal"):
             monkeypatch.delattr(name, raising=False)
         monkeypatch.setattr(os, "posix_spawn", without_setsid)
 
@@ -55,11 +52,14 @@ def test_a_file_in_memory_is_written_and_sealed():
             os.write(file.fileno(), b"c")
 
 
-@pytest.mark.parametrize("python_build", ["complete"], indirect=True)
-def test_no_other_module_uses_what_a_portable_build_lacks():
-    optional = re.compile(
-        r"\bos\.(pidfd_open|memfd_create|copy_file_range|P_PIDFD|MFD_|RWF_)|\bsignal\.pidfd_|fcntl\.F_\w*SEAL|setsid=True"
-    )
-    packages = ("knarr", "control", "cri_runtime", "ctl", "proxy", "raftstore")
-    paths = [path for name in packages for path in (ROOT / name).rglob("*.py")]
-    assert [path for path in paths if optional.search(path.read_text())] == [Path(compat.__file__)]
+def test_data_is_spliced_between_pipes():
+    (first, writer), (reader, second) = os.pipe(), os.pipe()
+    try:
+        os.write(writer, b"abc")
+        assert compat.splice(first, second, 2, SPLICE_F_NONBLOCK) == 2
+        assert os.read(reader, 9) == b"ab" and os.read(first, 9) == b"c"
+        with pytest.raises(BlockingIOError):
+            compat.splice(first, second, 2, SPLICE_F_NONBLOCK)
+    finally:
+        for fd in (first, writer, reader, second):
+            os.close(fd)

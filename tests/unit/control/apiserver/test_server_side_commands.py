@@ -220,7 +220,7 @@ async def test_fast_path_commands_import_only_these_modules(state: Path) -> None
     process = await asyncio.create_subprocess_exec(*command, stdout=-1, env=environment)
     out, _ = await process.communicate()
     loaded = out.decode().splitlines()[-1].split()
-    assert {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")} == {
+    assert {name for name in loaded if name.partition(".")[0] != "knarr"} == {
         *("__future__", "_json", "_socket", "_ssl", "_struct", "gc", "struct", "types")
     }
     others = [name for name in loaded if not name.startswith("knarr.ctl.verbs.fastpath")]

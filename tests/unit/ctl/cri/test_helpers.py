@@ -310,5 +310,6 @@ def test_a_missing_runtime_is_reported_with_a_remedy(tmp_path: Path) -> None:
 
 
 def test_help_loads_neither_grpc_nor_generated_code() -> None:
-    script = "import sys, ctl.cri; sys.exit(any(m.split('.')[0] in ('grpc', 'google', 'aiohttp') for m in sys.modules))"
+    script = "import sys, knarr.ctl.cri\n"
+    script += "sys.exit(any(m.split('.')[0] in ('grpc', 'google', 'aiohttp') for m in sys.modules))"
     assert subprocess.run([sys.executable, "-c", script]).returncode == 0
