@@ -134,6 +134,8 @@ async def serve(
                         tasks.create_task(follow_routes(routes.renew), name="routes of services")
                         tasks.create_task(kernel.listen(plane.note_first, plane.avoid), name="kernel's log")
                         await plane.status()  # responses come in order: each listener is open or has failed
+                        if not plane.workers.is_working:
+                            raise SystemExit("error: the data plane has exited during its start; its output is above")
                         for name in ("", SERVICE):
                             await health.set(name, health_pb2.HealthCheckResponse.SERVING)
                         log.info("proxy is up", extra={"listen": listen, "services": len(plane.services())})

@@ -70,6 +70,7 @@ class Worker:
     def __init__(self, process: Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.load = 0.0
         """The share of a CPU that it uses."""
+        self.has_reported = False
         self._process, self._reader, self._writer = process, reader, writer
         self._waiters: deque[asyncio.Future[Message]] = deque()  # callers that wait for a report, in order
 
@@ -90,6 +91,7 @@ class Worker:
             while line := await self._reader.readline():
                 message = json.loads(line)
                 if "report" in message:
+                    self.has_reported = True
                     self._resolve_report(message["report"])
                 else:
                     yield message
@@ -175,6 +177,11 @@ class Workers:
     async def report(self) -> Message:
         """Return the counters of all listeners. The processes have handled all earlier messages then."""
         return merge_reports(await asyncio.gather(*(worker.report() for worker in self._all())))
+
+    @property
+    def is_working(self) -> bool:
+        """Whether the first process is running, and has responded to a request for a report."""
+        return self._first is not None and self._first.has_reported
 
     def stop(self, grace_s: float) -> None:
         """Close every listener now. Open connections have ``grace_s`` seconds to finish."""
