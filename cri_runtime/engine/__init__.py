@@ -1,16 +1,23 @@
 """The container engine: Docker's Engine API on top of a node's runtime. README.md lists the files."""
 
 import os
+import sys
 import zlib
+from collections.abc import Sequence
 from pathlib import Path
+
+from knarr.installation.aliases import full_name
 
 SOCKET = "docker.sock"
 """The name of the engine's socket, beside the runtime's."""
 
 
 def arguments(runtime: str, state_dir: Path) -> tuple[str, ...]:
-    """Python's arguments that start an engine. The runtime recognizes an engine by them, so they have one spelling."""
-    return "-m", __name__, f"--runtime={_resolve_endpoint(runtime)}", f"--state-dir={state_dir.resolve()}"
+    """Python's arguments for an engine, which ``aliases.python_command`` completes.
+
+    The runtime stores them with each pod and recognizes an engine by them, so they have one spelling in all versions.
+    """
+    return "-m", "cri_runtime.engine", f"--runtime={_resolve_endpoint(runtime)}", f"--state-dir={state_dir.resolve()}"
 
 
 def own_socket(runtime: str, state_dir: Path) -> Path:

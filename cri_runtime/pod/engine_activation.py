@@ -14,7 +14,6 @@ import logging
 import os
 import select
 import socket
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -22,6 +21,7 @@ from knarr.concurrency.tasks import start_task
 from knarr.cri_runtime.pod.events import Kind, Lagging
 from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
 from knarr.cri_runtime.pod.state import RuntimeState
+from knarr.installation.aliases import python_command
 from knarr.processes.subprocesses import start, wait_for_exit, wait_readable
 
 log = logging.getLogger(__name__)
@@ -78,7 +78,7 @@ class _Program:
     """One program, and the pipe that all its processes read from."""
 
     def __init__(self, args: tuple[str, ...], sockets: Sequence[socket.socket] = ()) -> None:
-        self._command = [sys.executable, "-P", *args]
+        self._command = python_command(args)
         self._sockets = sockets
         self._calls, self._caller = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self._is_idle = asyncio.Event()

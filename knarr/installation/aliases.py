@@ -15,6 +15,7 @@ from importlib.util import find_spec, module_from_spec, spec_from_file_location
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from types import CodeType, ModuleType
 
 PACKAGES = ("protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
@@ -26,6 +27,11 @@ DIRECTORY = os.path.dirname(os.path.dirname(__file__))
 def full_name(module: str) -> str:
     """``knarr.proxy.worker`` for ``proxy.worker``, as an older version runs it. Other names are unchanged. Pure."""
     return f"knarr.{module}" if module.partition(".")[0] in PACKAGES else module
+
+
+def python_command(stored: Sequence[str]) -> list[str]:
+    """The command line for Python's stored arguments, such as ``-m cri_runtime.engine``, even if that name is taken."""
+    return [sys.executable, "-P", *map(full_name, stored)]
 
 
 def resolve(name: str) -> None:

@@ -2,7 +2,6 @@
 
 import socket
 import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from knarr.ctl.lib.errors import unreachable
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
+from knarr.installation.aliases import python_command
 from knarr.storage.files import make_directory
 
 TIMEOUT_S = 60.0
@@ -36,7 +36,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     with log:
-        argv = [sys.executable, "-P", *arguments(endpoint, layout.state_dir)]
+        argv = python_command(arguments(endpoint, layout.state_dir))
         child = subprocess.Popen(
             argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
         )
