@@ -13,7 +13,6 @@ from knarr.ctl.lib.parsing.helptext import global_options, help_page
 
 DIRECTORY = Path(__file__).parents[1] / "docs/reference"
 NOTICE = "<!-- Generated from the code. Do not edit; run: make docs -->"
-PACKAGES = ("knarr", "protos", "raftstore", "control", "ctl")
 PUBLIC = {
     "knarr": ("Namespace", "TemporaryCluster", "CtlError", "PortabilityWarning", "Cluster", "Client"),
     "knarr.control.client": ("Informer", "WorkQueue"),
@@ -79,7 +78,7 @@ def _object_sections(name: str, value: Any) -> Iterator[str]:
         yield _signature(name, value)
         yield _docstring(value)
         return
-    own = [base for base in value.__mro__ if base.__module__.partition(".")[0] in PACKAGES]
+    own = [base for base in value.__mro__ if base.__module__.partition(".")[0] == "knarr"]
     members = {key: member for base in reversed(own) for key, member in vars(base).items()}
     if inspect.isfunction(constructor := members.get("__init__")):
         yield _signature(name, constructor)

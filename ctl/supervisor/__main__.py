@@ -5,8 +5,9 @@ import os
 import sys
 
 if __name__ == "__main__":
-    root = os.path.abspath(f"{__file__}/../../../..")  # noqa: PTH100
-    sys.path.append(root)
+    above = os.path.abspath(f"{__file__}/../../..")  # noqa: PTH100
+    is_package = os.access(f"{above}/__init__.py", os.F_OK)  # older systemd units run this file in a checkout's ctl/
+    sys.path.append(os.path.dirname(above) if is_package else above)  # noqa: PTH120
     from knarr.ctl.supervisor.loop import main
 
     main(*sys.argv[1:])
