@@ -24,7 +24,7 @@ def resolv_conf(dns: cri.DNSConfig) -> str:
 
 def node_resolv_conf(host_network: bool) -> str:
     """The node's /etc/resolv.conf; for a pod with its own network, one whose servers it can reach. Raises OSError."""
-    return resolver.read() if host_network else resolver.read_for_pods().text
+    return resolver.read_for_host_network() if host_network else resolver.read_for_pods().text
 
 
 def read(path: str) -> str:

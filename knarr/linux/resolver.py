@@ -44,10 +44,30 @@ def servers(text: str) -> list[str]:
 
 
 def searches(text: str) -> list[str]:
-    """The search domains: those of the last ``search`` or ``domain`` line."""
-    lines = [line.split() for line in text.splitlines()]
-    domains = [words[1:] for words in lines if len(words) > 1 and words[0] in ("search", "domain")]
-    return domains[-1] if domains else []
+    """The search domains: those of the last ``search`` or ``domain`` line, without their final dots.
+
+    The root domain is omitted, as in Kubernetes. systemd-resolved writes ``search .`` on a host without search domains,
+    and with that entry some versions of musl cannot resolve full names (kubernetes/kubernetes#112135).
+    """
+    lines = [line.split()[1:] for line in text.splitlines() if _is_search_line(line)]
+    domains = [domain.removesuffix(".") for domain in lines[-1]] if lines else []
+    return [domain for domain in domains if domain]
+
+
+def _is_search_line(line: str) -> bool:
+    words = line.split()
+    return len(words) > 1 and words[0] in ("search", "domain")
+
+
+def without_root_domain(text: str) -> str:
+    """Return a resolv.conf for containers that does not have the search domain ``.``; see :func:`searches`. Pure."""
+    lines = text.splitlines()
+    if not any(_is_search_line(line) and "." in line.split() for line in lines):
+        return text
+    kept = [line for line in lines if not _is_search_line(line)]  # an earlier line would apply otherwise
+    if domains := searches(text):
+        kept.append(f"search {' '.join(domains)}")
+    return "".join(f"{line}\n" for line in kept)
 
 
 def options(text: str) -> list[str]:
@@ -72,10 +92,11 @@ def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
         behind: the files of the node's local resolvers, in order of preference; read only if ``node`` names no server
             that pods can reach.
     """
+    node = without_root_domain(node)
     node_servers = servers(node)
     if any(not is_local(server) for server in node_servers):
         return PodResolvConf(_without_local_servers(node))
-    for text in behind:
+    for text in map(without_root_domain, behind):
         if any(not is_local(server) for server in servers(text)):
             return PodResolvConf(_without_local_servers(text) + _missing_lines(node, text))
     problem = (
@@ -110,6 +131,11 @@ def read(path: Path = NODE) -> str:
         return path.read_text(encoding="utf-8-sig", errors="replace")
     except FileNotFoundError:
         return ""
+
+
+def read_for_host_network(path: Path = NODE) -> str:
+    """Return the current configuration for containers in the node's network. Raises OSError."""
+    return without_root_domain(read(path))
 
 
 def read_for_pods(path: Path = NODE) -> PodResolvConf:

@@ -294,7 +294,7 @@ class Networks:
             defined = {name.lower() for names, _ in extra for name in names.split()}
             extra += [(name, self.host_gateway(ips)) for name in host_access.HOST_NAMES if name not in defined]
         base = (resolver.read(Path("/etc/hosts")) if is_host else "") or LOCALHOST
-        node = resolver.read() if is_host else resolver.read_for_pods().text
+        node = resolver.read_for_host_network() if is_host else resolver.read_for_pods().text
         texts = files.hosts(container, base, ips, extra), files.resolv_conf(container.host, node, bool(member.dns))
         return dict(zip(files.NAMES, texts, strict=True))
 

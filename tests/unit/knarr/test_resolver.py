@@ -52,3 +52,22 @@ def test_unusual_encodings_and_missing_files_are_tolerated(tmp_path: Path, monke
     upstream.write_bytes(b"nameserver\t192.0.2.7\r\n")
     assert resolver.read_for_pods(node).text == "nameserver\t192.0.2.7\n"
     assert resolver.read(tmp_path / "none") == ""
+
+
+@pytest.mark.parametrize(
+    "lines, expected",
+    [
+        ("search .\n", []),
+        ("domain .\n", []),
+        ("domain old.example\nsearch .\n", []),
+        ("search a.example. . b.example\n", ["a.example", "b.example"]),
+    ],
+)
+def test_the_root_domain_reaches_no_container(tmp_path: Path, lines: str, expected: list[str]) -> None:
+    stub, uplink = f"nameserver 127.0.0.53\n{lines}", f"nameserver 192.0.2.53\n{lines}"
+    (tmp_path / "stub").write_text(stub)
+    assert searches(stub) == expected
+    texts = [for_pods(stub, [uplink]).text, for_pods(uplink, []).text, for_pods(stub, []).text]
+    for text in (*texts, resolver.read_for_host_network(tmp_path / "stub")):
+        written = [line.split()[1:] for line in text.splitlines() if line.startswith(("search", "domain"))]
+        assert written == ([expected] if expected else [])
