@@ -69,9 +69,13 @@ def keep_in_bounding_set(mask: int) -> None:
 
 def set_capabilities(effective: int, permitted: int, inheritable: int) -> None:
     """capset(2). Raises OSError."""
+    syscall("capset", CAPABILITY_VERSION, pack_capabilities(effective, permitted, inheritable))
+
+
+def pack_capabilities(effective: int, permitted: int, inheritable: int) -> bytes:
+    """The second argument of capset(2). Pure."""
     sets = effective, permitted, inheritable
-    halves = struct.pack("<6I", *(mask & 0xFFFFFFFF for mask in sets), *(mask >> 32 for mask in sets))
-    syscall("capset", CAPABILITY_VERSION, halves)
+    return struct.pack("<6I", *(mask & 0xFFFFFFFF for mask in sets), *(mask >> 32 for mask in sets))
 
 
 def set_ambient(mask: int) -> None:

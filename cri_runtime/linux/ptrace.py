@@ -27,9 +27,9 @@ NT_PRSTATUS = 1
 MACHINE = os.uname().machine
 ARCHITECTURE = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}.get(MACHINE)
 """AUDIT_ARCH of the calls of 64-bit programs."""
-LAYOUTS = {"x86_64": (27, 10, 14, 16, 2), "aarch64": (34, 8, 0, 32, 4)}
-"""The number of registers; the indexes of those with a call's number, its first argument and the program counter; and
-the length of the instruction that makes a call."""
+LAYOUTS = {"x86_64": (27, 10, (14, 13), 16, 2), "aarch64": (34, 8, (0, 1), 32, 4)}
+"""The number of registers; the indexes of those with a call's number, its first two arguments and the program counter;
+and the length of the instruction that makes a call."""
 RESULT_REGISTERS = {"x86_64": 10, "aarch64": 0}
 
 
@@ -54,7 +54,8 @@ class SyscallStop:
 
     def __init__(self, tid: int) -> None:
         """Raises OSError."""
-        kind, self.architecture, self.counter, value, *self.args = _query(GET_SYSCALL_INFO, tid, "<B3xIQ8xq3Q")
+        info = _query(GET_SYSCALL_INFO, tid, "<B3xIQQq3Q")
+        kind, self.architecture, self.counter, self.stack, value, *self.args = info
         self.is_entry = kind == ENTRY
         self.number = self.result = value
 
@@ -78,15 +79,17 @@ def set_result(tid: int, result: int) -> None:
     _transfer_registers(SETREGSET, tid, registers)
 
 
-def set_up_call(tid: int, name: str, argument: int) -> tuple[list[int], int]:
+def set_up_call(tid: int, name: str, args: "Sequence[int]") -> tuple[list[int], int]:
     """At the exit of a call, move a thread back to that call's instruction, with the registers for another call.
 
     Its signals are blocked, so that no handler runs in between. Returns the state for :func:`restore`. Raises OSError.
     """
-    _, number, first, counter, length = LAYOUTS[MACHINE]
+    _, number, arg_registers, counter, length = LAYOUTS[MACHINE]
     saved, (mask,) = _transfer_registers(GETREGSET, tid, ()), _query(GETSIGMASK, tid, "<Q")
     registers: list[Any] = list(saved)
-    registers[number], registers[first] = number_of(name, MACHINE), argument
+    registers[number] = number_of(name, MACHINE)
+    for register, value in zip(arg_registers, args, strict=False):
+        registers[register] = value
     registers[counter] -= length
     restore(tid, (registers, 2**64 - 1))
     return saved, mask

@@ -14,7 +14,7 @@ state     emulated IDs                        what happens
 root      all 0                               nothing, until a call changes one
 traced    not those that the kernel reports   getuid(2) and its relatives return them, and children inherit them;
                                               when root is given up, the thread is made to call unshare(2)
-switched  those of its new user namespace     calls that would change one fail
+switched  those of its new user namespace     calls that would change one fail; it has lost root's capabilities
 ========  ==================================  ======================================================================
 
 A process with threads, such as gosu, cannot enter a user namespace. It stays traced, and is switched when it executes a

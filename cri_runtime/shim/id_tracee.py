@@ -5,13 +5,18 @@ import sys
 from collections.abc import Generator
 
 from knarr.cri_runtime.linux import ptrace
-from knarr.cri_runtime.linux.process import write
+from knarr.cri_runtime.linux.process import CAPABILITIES, CAPABILITY_VERSION, pack_capabilities, write
 from knarr.cri_runtime.shim.set_ids import EFFECTIVE, REAL, Credentials
-from knarr.linux.constants import CLONE_NEWUSER
+from knarr.linux import procfs
+from knarr.linux.constants import CLONE_NEWUSER, PR_CAPBSET_DROP
 
 CALLS_MAX = 10_000
 """How many calls are followed after a change of IDs. Each stops the thread twice, which a server could not afford."""
 GETTERS = ("getuid", "geteuid", "getresuid", "getgid", "getegid", "getresgid")
+CAPABILITY_SETS = ("Eff", "Prm", "Inh", "Bnd")
+PR_GET_SECUREBITS = 27
+KEEPING_BITS = 0x4 | 0x10
+"""SECBIT_NO_SETUID_FIXUP and SECBIT_KEEP_CAPS: with either, capabilities outlast a change of the user."""
 
 
 class Tracee:
@@ -65,22 +70,25 @@ class Tracee:
             return
         ids = self.emulated.users if name.endswith("uid") else self.emulated.groups
         if name.startswith("getres"):
-            with open(f"/proc/{self._tid}/mem", "r+b", buffering=0) as memory:
-                for value, address in zip(ids, entry.args, strict=True):
-                    os.pwrite(memory.fileno(), value.to_bytes(4, sys.byteorder), address)
+            for value, address in zip(ids, entry.args, strict=True):
+                self._swap_memory(address, value.to_bytes(4, sys.byteorder))
         else:
             ptrace.set_result(self._tid, ids[EFFECTIVE if name.startswith("gete") else REAL])
 
     def _switch(self) -> Generator[bool, None, None]:
-        """Make the thread enter a user namespace with its effective IDs. That fails if its process has threads."""
+        """Make the thread enter a user namespace with its effective IDs. That fails if its process has threads.
+
+        The kernel gives it all capabilities there. It gets those that it would have after setuid(2) instead: see
+        capabilities(7). With more, the programs that it starts could not open its files in /proc, such as the log.
+        """
         self._may_switch = False
-        state = ptrace.set_up_call(self._tid, "unshare", CLONE_NEWUSER)
-        yield True  # until the entry
-        yield True  # until the exit
-        result = ptrace.SyscallStop(self._tid).result
-        ptrace.restore(self._tid, state)
-        if result != 0:
+        status = procfs.status(self._tid)
+        if status["Threads"] != "1":
             return
+        securebits = yield from self._call("prctl", PR_GET_SECUREBITS)
+        if (yield from self._call("unshare", CLONE_NEWUSER)) != 0:
+            return
+        keeps_capabilities = self.emulated.keeps_capabilities or (securebits > 0 and securebits & KEEPING_BITS)
         uid, gid = self.emulated.users[EFFECTIVE], self.emulated.groups[EFFECTIVE]
         self.emulated, self.actual = Credentials(self.emulated.users, self.emulated.groups), Credentials.of(uid, gid)
         try:
@@ -88,3 +96,38 @@ class Tracee:
             write(f"/proc/{self._tid}/gid_map", f"{gid} 0 1")
         except OSError:
             pass  # without a map, the process is nobody
+        effective, permitted, inheritable, bounding = (int(status[f"Cap{name}"], 16) for name in CAPABILITY_SETS)
+        if not keeps_capabilities:
+            effective = permitted = 0
+        for number in CAPABILITIES:
+            if not bounding >> number & 1:
+                yield from self._call("prctl", PR_CAPBSET_DROP, number)
+        yield from self._set_capabilities(effective, permitted, inheritable)
+
+    def _set_capabilities(self, effective: int, permitted: int, inheritable: int) -> Generator[bool, None, None]:
+        """Make the thread call capset(2). The arguments borrow the top of its stack, which nothing uses meanwhile."""
+        address = ptrace.SyscallStop(self._tid).stack
+        try:
+            saved = self._swap_memory(
+                address, CAPABILITY_VERSION + pack_capabilities(effective, permitted, inheritable)
+            )
+        except OSError:
+            return  # it keeps all of them, but must not stay stopped
+        yield from self._call("capset", address, address + len(CAPABILITY_VERSION))
+        self._swap_memory(address, saved)
+
+    def _swap_memory(self, address: int, data: bytes) -> bytes:
+        """Write to the thread's memory, and return what was there. Raises OSError."""
+        with open(f"/proc/{self._tid}/mem", "r+b", buffering=0) as memory:
+            before = os.pread(memory.fileno(), len(data), address)
+            os.pwrite(memory.fileno(), data, address)
+        return before
+
+    def _call(self, name: str, *args: int) -> Generator[bool, None, int]:
+        """At the exit of a call, make the thread execute another one. Returns its result, or the negative errno."""
+        state = ptrace.set_up_call(self._tid, name, args)
+        yield True  # until the entry
+        yield True  # until the exit
+        result = ptrace.SyscallStop(self._tid).result
+        ptrace.restore(self._tid, state)
+        return result
