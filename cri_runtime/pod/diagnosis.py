@@ -16,10 +16,11 @@ from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any
 
-from knarr.cri_runtime.pod import file_errors
+from knarr.cri_runtime.pod import confined_programs, file_errors
 from knarr.cri_runtime.pod.users import exists_in_layers, open_in_layers
 from knarr.cri_runtime.shim.init import candidate_paths
 from knarr.cri_runtime.shim.spec import Mount, Spec
+from knarr.linux import host_profiles
 from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.paths import Held, openat2
@@ -27,6 +28,7 @@ from knarr.linux.paths import Held, openat2
 ENTRIES_MAX = 200
 """How many entries of a directory are compared with the volume on it."""
 HEADER_BYTES = 4096
+SCRIPT_BYTES = 64 << 10
 PT_INTERP = 3
 SHELLS = ("sh", "bash", "ash", "dash", "zsh")
 
@@ -43,9 +45,37 @@ def diagnose(spec: Spec) -> dict[str, Any]:
         errors = file_errors.explain(spec, partial(_stat, spec))
         if "bind_user" in spec:
             facts |= {"bind_user": spec["bind_user"], "keeps_id": "swapped_ids" in spec}
+        if confined := _confined_programs(spec, facts["program"]):
+            facts["confined_programs"] = confined
         return {**facts, **errors, "mount_sources": sources, "user": spec["process"]["uid"]}
     except OSError:
         return {}
+
+
+def _confined_programs(spec: Spec, program: dict[str, Any]) -> list[dict[str, Any]]:
+    """A container's own profile keeps those of the host from attaching."""
+    profiles = [] if spec["process"].get("apparmor") else host_profiles.read_enforced()
+    if not profiles:
+        return []
+    script = b""
+    if program.get("format") == "script" and (fd := _open(spec, program["path"])) >= 0:
+        with Held(fd):
+            script = _read_header(fd, SCRIPT_BYTES) if stat.S_ISREG(os.fstat(fd).st_mode) else b""
+    return confined_programs.find(spec, script.decode(errors="replace"), profiles, partial(_real_program_path, spec))
+
+
+def _real_program_path(spec: Spec, path: str) -> str:
+    """See ``confined_programs.RealPath``."""
+    if (fd := _open(spec, path)) < 0:
+        return ""
+    with Held(fd):
+        mode, on_node = os.fstat(fd).st_mode, Path(f"/proc/self/fd/{fd}").readlink()
+    if not stat.S_ISREG(mode) or not mode & 0o111:
+        return ""
+    for layer in map(Path.resolve, _layers(spec)):
+        if on_node.is_relative_to(layer):
+            return _printable(f"/{on_node.relative_to(layer)}")
+    return path  # it is in a mount
 
 
 def _describe_source(mount: Mount) -> dict[str, Any]:
@@ -104,9 +134,9 @@ def _describe_arguments(spec: Spec) -> dict[str, Any]:
     return {"crlf_script": _printable(path)} if is_crlf else {}
 
 
-def _read_header(fd: int) -> bytes:
+def _read_header(fd: int, size_bytes: int = HEADER_BYTES) -> bytes:
     with Path(f"/proc/self/fd/{fd}").open("rb") as file:
-        return file.read(HEADER_BYTES)
+        return file.read(size_bytes)
 
 
 def _describe_file(spec: Spec, fd: int) -> dict[str, Any]:

@@ -36,7 +36,7 @@ READ, WRITE, SEARCH = 4, 2, 1
 
 def explain(spec: Spec, stat_of: Stat) -> dict[str, Any]:
     """The ``denied_files`` and the ``misplaced_files`` of ``InspectResponse`` in protos/knarr/node.proto."""
-    lines, process = _last_lines(spec.get("log_path", "")), spec["process"]
+    lines, process = last_lines(spec.get("log_path", "")), spec["process"]
     paths = _paths(lines, DENIED) + (_data_directories(spec) if any(map(DATABASE_DENIED.search, lines)) else [])
     denied = [] if spec.get("userns") else [_denied(process, path, stat_of) for path in paths]
     misplaced = [_misplaced(process["cwd"], path, stat_of) for path in _paths(lines, MISSING)]
@@ -49,7 +49,7 @@ def _data_directories(spec: Spec) -> list[str]:
     return [path for path in volumes if not path.startswith(UNKNOWN_CONTENT)][:PATHS_MAX] or [spec["process"]["cwd"]]
 
 
-def _last_lines(log_path: str) -> list[str]:
+def last_lines(log_path: str) -> list[str]:
     """The last messages of a CRI log, the newest first."""
     with suppress(OSError), Path(log_path).open("rb") as log:
         log.seek(max(log.seek(0, os.SEEK_END) - TAIL_BYTES, 0))

@@ -373,6 +373,7 @@ def test_services_that_the_caller_may_not_list_are_not_reported_missing(explain:
 
 
 DENIED = {"path": "/data", "action": "create files in", "user": 1000, "mode": 0o755}
+CONFINED = {"path": "/usr/sbin/mysqld", "profile": "mysql"}
 MISPLACED = {"name": "main.py", "working_dir": "/srv", "directory": "/app"}
 HIDDEN = InspectResponse(has_files=True, hidden_files=[{"mount_path": "/app", "names": ["main.py"]}])
 
@@ -386,6 +387,13 @@ HIDDEN = InspectResponse(has_files=True, hidden_files=[{"mount_path": "/app", "n
         ("entrypoint: info: /app/main.py does not exist", HIDDEN, ""),
         ("/data/db: Permission denied", InspectResponse(denied_files=[DENIED]), "may not create files in /data (owner"),
         ("/data/db: Permission denied", InspectResponse(), ""),
+        ("Can't read dir (errno 13)", InspectResponse(confined_programs=[CONFINED]), "profile mysql confines its"),
+        ("unknown option", InspectResponse(confined_programs=[CONFINED]), ""),
+        (
+            "/data/db: Permission denied",
+            InspectResponse(confined_programs=[CONFINED], denied_files=[DENIED]),
+            "exited with code 1, and it runs as user",
+        ),
         ("/srv/main.py: No such file", InspectResponse(misplaced_files=[MISPLACED]), "main.py is in /app, not in"),
         ("chown: /data: Invalid argument", InspectResponse(user_ids=1), "/etc/subuid"),
         ("chown: /data: Operation not permitted", InspectResponse(user_ids=65537), ""),

@@ -6,6 +6,7 @@ import pytest
 
 from knarr.control.insight.docker import why
 from knarr.control.insight.docker_subject import Container
+from knarr.protos.knarr.node_pb2 import InspectResponse
 
 FAILED = {"Status": "exited", "ExitCode": 1}
 
@@ -57,3 +58,12 @@ def test_a_program_has_time_to_open_its_port(uptime_s: float, is_problem: bool) 
     ports = {"PortBindings": {"80/tcp": [{"HostPort": "8080"}]}}
     response = why(container("web", host=ports, sockets=[], uptime_s=uptime_s), [])
     assert (response.is_problem, response.is_progressing) == (is_problem, not is_problem)
+
+
+@pytest.mark.parametrize("log", [[], ["/etc/mysql/conf.d/: Permission denied"]])
+def test_a_profile_of_the_host_is_named_with_the_command_that_unloads_it(log: list[str]) -> None:
+    program = {"path": "/usr/sbin/mysqld", "profile": "mysql", "file": "/etc/apparmor.d/my sql", "is_certain": True}
+    response = why(container("db", FAILED, log=log, facts=InspectResponse(confined_programs=[program])), [])
+    assert "AppArmor profile mysql confines" in str(response)
+    assert ("AppArmor" in response.summary) == bool(log)
+    assert "sudo apparmor_parser -R '/etc/apparmor.d/my sql'" in [step.command for step in response.next]

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from knarr.cri_runtime.pod.diagnosis import diagnose
+from knarr.linux import host_profiles
 
 
 @pytest.fixture
@@ -87,3 +88,31 @@ def test_a_denied_file_is_confirmed_by_its_mode(spec: Any, tmp_path: Path, line:
 def test_a_missing_file_is_found_in_another_directory(spec: Any, tmp_path: Path, name: str, directories: Any) -> None:
     facts = logged(spec, tmp_path, f"python3: can't open file '{name}': No such file or directory")
     assert [file["directory"] for file in facts["misplaced_files"]] == directories
+
+
+@pytest.mark.parametrize(
+    ("args", "line", "expected"),
+    [
+        (["sh", "-c", "exec mysqld"], "", {"/usr/sbin/mariadbd": True}),  # the kernel follows the link
+        (["/entrypoint"], "", {"/usr/sbin/named": False}),
+        (["/entrypoint"], "named: /etc/zone: Permission denied", {"/usr/sbin/named": True}),
+        (["sh"], "named is not installed", {}),
+        (["sh", "-c", "ntpd; slapd"], "", {}),  # one is absent, and the other is not executable
+    ],
+)
+def test_the_hosts_profiles_are_reported_for_the_programs_that_it_runs(
+    spec: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, args: list[str], line: str, expected: dict[str, bool]
+) -> None:
+    profiles = [host_profiles.HostProfile("servers", "/usr/sbin/{mariadbd,named,ntpd,slapd}")]
+    monkeypatch.setattr(host_profiles, "read_enforced", lambda: profiles)
+    programs = tmp_path / "base/usr/sbin"
+    programs.mkdir(parents=True)
+    for name, mode in (("mariadbd", 0o755), ("named", 0o755), ("slapd", 0o644)):
+        (programs / name).touch(mode)
+    (programs / "mysqld").symlink_to("mariadbd")
+    (tmp_path / "top/entrypoint").write_text("#!/bin/sh\n# not mariadbd\nexec named\n")
+    spec["process"] |= {"args": args, "env": ["PATH=/bin:/usr/sbin"]}
+    found = logged(spec, tmp_path, line).get("confined_programs", [])
+    assert {program["path"]: program["is_certain"] for program in found} == expected
+    spec["process"]["apparmor"] = "knarr-default"
+    assert "confined_programs" not in logged(spec, tmp_path, line)

@@ -1,0 +1,40 @@
+"""Explains failures with the AppArmor profiles of the host that confine a container's programs. Pure."""
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from knarr.control.insight.formatting import Finding
+from knarr.control.insight.shared.files import matching
+from knarr.control.insight.shared.subject import Subject
+from knarr.linux.host_profiles import unload_command
+
+if TYPE_CHECKING:
+    from knarr.protos.knarr.node_pb2 import ConfinedProgram
+
+DENIED = r"permission denied|EACCES|errno:? 13\b|operation not permitted"
+
+
+def denied_by_profile(subject: Subject, log: Sequence[str]) -> Finding | None:
+    """The profile that confines one of its programs, if the log reports a denial."""
+    facts = subject.facts() if matching(log, DENIED) else None
+    if facts is None:
+        return None
+    # A program that only the script names may not have run, so the mode of a file is the better explanation.
+    programs = [program for program in facts.confined_programs if program.is_certain or not facts.denied_files]
+    return _explain(subject, programs[0]) if programs else None
+
+
+def confined_programs(subject: Subject) -> Iterator[Finding]:
+    """The profiles that confine the programs which it runs. Not every program logs a denial as such."""
+    facts = subject.facts()
+    for program in facts.confined_programs if facts is not None else ():
+        if program.is_certain:
+            yield _explain(subject, program)
+
+
+def _explain(subject: Subject, program: "ConfinedProgram") -> Finding:
+    text = f"the host's AppArmor profile {program.profile} confines its program {program.path}, "
+    text += "because the container has no profile of its own"
+    where = subject.term("on its node", "on the host")
+    purpose = f"unload that profile {where}, also for the host's own program; then restart the container"
+    return text, [(unload_command(program.profile, program.file), purpose)]

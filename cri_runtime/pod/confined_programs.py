@@ -1,0 +1,55 @@
+"""Finds the programs of a container to which AppArmor profiles of the host attach: see ``knarr.linux.host_profiles``.
+
+The container may have exited, so its processes cannot be asked. Images have many programs that never run, so only those
+count that its command, an error in its log, or its entrypoint script names.
+"""
+
+import posixpath
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from knarr.cri_runtime.pod import file_errors
+from knarr.cri_runtime.shim.init import candidate_paths
+from knarr.cri_runtime.shim.spec import Spec
+from knarr.linux.host_profiles import HostProfile
+
+RealPath = Callable[[str], str]
+"""The real path of the executable file at an absolute path of the container; empty if there is none."""
+
+WORD = re.compile(r"[\w./+-]{1,200}", re.ASCII)
+COMMENT = re.compile(r"^\s*#.*", re.MULTILINE)
+COMMAND_WORDS_MAX = 64
+WORDS_MAX = 1000
+
+
+def find(spec: Spec, script: str, profiles: Sequence[HostProfile], real_path: RealPath) -> list[dict[str, Any]]:
+    """The ``confined_programs`` of ``InspectResponse`` in protos/knarr/node.proto. ``script`` is the entrypoint."""
+    errors = [line for line in file_errors.last_lines(spec.get("log_path", "")) if "denied" in line.lower()]
+    command = _words(" ".join(spec["process"]["args"]))[:COMMAND_WORDS_MAX]
+    # A lookup in the layers is slow, so other words are skipped unless their own path matches.
+    logged = _matching(spec, _words(" ".join(errors)), profiles)
+    scripted = _matching(spec, _words(COMMENT.sub("", script)), profiles)
+    found: dict[str, dict[str, Any]] = {}
+    for words, is_certain in ((command, True), (logged, True), (scripted, False)):
+        for word in words:
+            path = next(filter(None, map(real_path, _paths(spec, word))), "")
+            if profile := next((profile for profile in profiles if path and profile.attaches_to(path)), None):
+                found.setdefault(
+                    path, {"path": path, "profile": profile.name, "file": profile.file, "is_certain": is_certain}
+                )
+    return [*found.values()]
+
+
+def _words(text: str) -> list[str]:
+    return [*dict.fromkeys(WORD.findall(text))][:WORDS_MAX]
+
+
+def _paths(spec: Spec, word: str) -> Iterator[str]:
+    process = spec["process"]
+    for path in candidate_paths({**process, "args": [word]}):
+        yield posixpath.normpath(posixpath.join(process["cwd"], path))
+
+
+def _matching(spec: Spec, words: Sequence[str], profiles: Sequence[HostProfile]) -> list[str]:
+    return [word for word in words if any(p.attaches_to(path) for path in _paths(spec, word) for p in profiles)]
