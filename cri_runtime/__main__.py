@@ -129,6 +129,12 @@ def parser() -> argparse.ArgumentParser:
         help="in a user namespace with one ID, let changes of users and owners in containers fail; default: fake them",
     )
     flags.add_argument(
+        "--userns-launcher",
+        default="",
+        metavar="FILE",
+        help="with ID emulation, start the shim through this program, whose AppArmor profile allows user namespaces",
+    )
+    flags.add_argument(
         "--keep-id",
         action="store_true",
         help="in a user namespace, map the user of a container with bind mounts to the host user",

@@ -92,6 +92,7 @@ class Config:
     engine_log_max_files: str = ""
     build_cache_max_size: int = DEFAULT_BYTES
     id_emulation: bool = True
+    userns_launcher: str = ""
     keep_id: bool = False
 
     @property
@@ -113,7 +114,9 @@ async def serve(config: Config) -> None:
         make_room(config.root)
         prepare(config)
         stack.enter_context(lock_root(config.root))
-        zygote = Zygote()  # before gRPC starts threads
+        emulates_ids = config.id_emulation and PRIVILEGES.has_one_id
+        # Only these containers need the launcher's profile. Other profiles may refuse signals from a process with one.
+        zygote = Zygote(config.userns_launcher if emulates_ids else "")  # before gRPC starts threads
         zygote.start()
         stack.callback(zygote.close)
         records = Records(config.root)
@@ -125,7 +128,7 @@ async def serve(config: Config) -> None:
         images.store.make_room = functools.partial(make_room, config.root)
         runtime = RuntimeState(config.root, config.state, records, detect(), images.store, network, zygote)
         runtime.host_network = config.host_network
-        runtime.emulates_ids = config.id_emulation and PRIVILEGES.has_one_id
+        runtime.emulates_ids = emulates_ids
         runtime.keeps_id = config.keep_id
         runtime.cdi_directories = [Path(path) for path in config.cdi_spec_dirs.split(",") if path]
         containers = Containers(runtime)

@@ -32,11 +32,9 @@ def doctor(
         cli.echo(profile_text(), nl=False)
         return
     from knarr.ctl.local.doctor import report
-    from knarr.ctl.local.doctor.checks import CHECKS
-    from knarr.ctl.local.doctor.facts import Facts
-    from knarr.ctl.local.doctor.finding import run_checks
+    from knarr.ctl.local.doctor.checks import CHECKS, examine
 
-    results = run_checks(CHECKS, Facts(context.layout))
+    results = examine(CHECKS, context.layout)
     cli.echo(report.as_json(results) if output_format == "json" else report.as_text(results))
     if not report.is_ready(results):
         raise Failure(1)
@@ -45,11 +43,9 @@ def doctor(
 def warn(cluster: "LocalCluster") -> None:
     """Print warnings about what will not work in the cluster that is about to start. Runs only the quick checks."""
     from knarr.ctl.local.doctor import report
-    from knarr.ctl.local.doctor.checks import QUICK
-    from knarr.ctl.local.doctor.facts import Facts
-    from knarr.ctl.local.doctor.finding import run_checks
+    from knarr.ctl.local.doctor.checks import QUICK, examine
 
-    cli.echo(report.warnings(run_checks(QUICK, Facts(cluster.layout, cluster.settings))), nl=False, err=True)
+    cli.echo(report.warnings(examine(QUICK, cluster.layout, cluster.settings)), nl=False, err=True)
 
 
 def note_logout(cluster: "LocalCluster") -> None:

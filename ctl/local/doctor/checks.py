@@ -1,63 +1,89 @@
-"""The table of all checks. ``docs/reference/doctor.md`` explains each by its name."""
+"""The table of all checks. ``docs/reference/doctor.md`` explains each by its name.
 
-from knarr.ctl.local.doctor import (
-    cgroups,
-    clock,
-    cluster,
-    disk,
-    environment,
-    host_platform,
-    kernel,
-    limits,
-    network,
-    other_tools,
-)
-from knarr.ctl.local.doctor.finding import Check
+Modules are imported when a check runs, so that one that fails to load affects only the checks that need it.
+"""
+
+from collections.abc import Iterable
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from knarr.ctl.local.doctor.finding import Check, Finding, Result, cannot_import, run_checks
+
+if TYPE_CHECKING:
+    from knarr.ctl.local.doctor.facts import Facts
+    from knarr.ctl.local.state.layout import Layout
+    from knarr.ctl.local.state.settings import Settings
+
+
+def examine(checks: Iterable[Check], layout: "Layout", settings: "Settings | None" = None) -> list[Result]:
+    """Run checks on this host, for the cluster in ``layout``. Every failure becomes a finding."""
+    try:
+        from knarr.ctl.local.doctor.facts import Facts
+    except Exception as err:
+        return [Result("python-dependencies", cannot_import(err))]
+    return run_checks(checks, Facts(layout, settings))
+
+
+def _check(name: str, function: str, is_quick: bool = False) -> Check:
+    """The check that runs ``MODULE.FUNCTION`` of this package."""
+    module_name, _, function_name = function.partition(".")
+
+    def run(facts: "Facts") -> Iterable[Finding]:
+        try:
+            module = import_module(f"{__package__}.{module_name}")
+        except Exception as err:
+            return [cannot_import(err)]
+        findings: Iterable[Finding] = getattr(module, function_name)(facts)
+        return findings
+
+    return Check(name, run, is_quick)
+
 
 CHECKS = (
-    Check("place-kind", host_platform.kind, is_quick=True),
-    Check("place-rights", host_platform.privileges),
-    Check("place-ids", host_platform.ids),
-    Check("place-selinux", host_platform.selinux, is_quick=True),
-    Check("kernel-version", kernel.version, is_quick=True),
-    Check("kernel-overlay", kernel.overlay, is_quick=True),
-    Check("kernel-namespaces", kernel.namespaces, is_quick=True),
-    Check("kernel-seccomp", kernel.seccomp, is_quick=True),
-    Check("kernel-network", kernel.features),
-    Check("kernel-modules", kernel.modules, is_quick=True),
-    Check("cgroup-version", cgroups.version, is_quick=True),
-    Check("cgroup-controllers", cgroups.controllers, is_quick=True),
-    Check("cgroup-session", cgroups.session, is_quick=True),
-    Check("limit-inotify", limits.inotify),
-    Check("limit-files", limits.open_files, is_quick=True),
-    Check("limit-pids", limits.pids, is_quick=True),
-    Check("limit-connections", limits.connections, is_quick=True),
-    Check("disk-space", disk.space, is_quick=True),
-    Check("disk-inodes", disk.inodes, is_quick=True),
-    Check("disk-overlay", disk.upper_layer, is_quick=True),
-    Check("disk-options", disk.mount_options, is_quick=True),
-    Check("clock-time", clock.time),
-    Check("clock-synchronised", clock.check_synchronization),
-    Check("network-ports", network.ports),
-    Check("network-services", network.service_ports),
-    Check("network-ranges", network.ranges, is_quick=True),
-    Check("network-firewall", network.firewall),
-    Check("network-outside", network.port_forwarding),
-    Check("network-resolver", network.name_servers, is_quick=True),
-    Check("network-proxy", network.proxies, is_quick=True),
-    Check("other-engines", other_tools.engines),
-    Check("other-clusters", other_tools.clusters),
-    Check("other-cni", other_tools.cni),
-    Check("python-version", environment.python),
-    Check("python-syscalls", environment.system_calls),
-    Check("python-dependencies", environment.dependencies),
-    Check("cluster-components", cluster.components),
-    Check("cluster-kubernetes", cluster.kubernetes),
-    Check("cluster-store", cluster.store),
-    Check("cluster-runtime", cluster.runtime),
-    Check("cluster-certificates", cluster.certificates),
-    Check("cluster-renewal", cluster.renewal),
-    Check("cluster-keys", cluster.keys),
+    _check("place-kind", "host_platform.kind", is_quick=True),
+    _check("place-rights", "host_platform.privileges"),
+    _check("place-ids", "host_platform.ids"),
+    _check("place-apparmor", "host_platform.apparmor"),
+    _check("place-selinux", "host_platform.selinux", is_quick=True),
+    _check("kernel-version", "kernel.version", is_quick=True),
+    _check("kernel-overlay", "kernel.overlay", is_quick=True),
+    _check("kernel-namespaces", "kernel.namespaces", is_quick=True),
+    _check("kernel-seccomp", "kernel.seccomp", is_quick=True),
+    _check("kernel-network", "kernel.features"),
+    _check("kernel-modules", "kernel.modules", is_quick=True),
+    _check("cgroup-version", "cgroups.version", is_quick=True),
+    _check("cgroup-controllers", "cgroups.controllers", is_quick=True),
+    _check("cgroup-session", "cgroups.session", is_quick=True),
+    _check("limit-inotify", "limits.inotify"),
+    _check("limit-files", "limits.open_files", is_quick=True),
+    _check("limit-pids", "limits.pids", is_quick=True),
+    _check("limit-connections", "limits.connections", is_quick=True),
+    _check("disk-space", "disk.space", is_quick=True),
+    _check("disk-inodes", "disk.inodes", is_quick=True),
+    _check("disk-overlay", "disk.upper_layer", is_quick=True),
+    _check("disk-options", "disk.mount_options", is_quick=True),
+    _check("clock-time", "clock.time"),
+    _check("clock-synchronised", "clock.check_synchronization"),
+    _check("network-ports", "network.ports"),
+    _check("network-services", "network.service_ports"),
+    _check("network-ranges", "network.ranges", is_quick=True),
+    _check("network-firewall", "network.firewall"),
+    _check("network-outside", "network.port_forwarding"),
+    _check("network-resolver", "network.name_servers", is_quick=True),
+    _check("network-proxy", "network.proxies", is_quick=True),
+    _check("other-engines", "other_tools.engines"),
+    _check("other-clusters", "other_tools.clusters"),
+    _check("other-cni", "other_tools.cni"),
+    _check("python-version", "environment.python"),
+    _check("python-syscalls", "environment.system_calls"),
+    _check("python-dependencies", "environment.dependencies"),
+    _check("cluster-components", "cluster.components"),
+    _check("cluster-kubernetes", "cluster.kubernetes"),
+    _check("cluster-store", "cluster.store"),
+    _check("cluster-runtime", "cluster.runtime"),
+    _check("cluster-certificates", "cluster.certificates"),
+    _check("cluster-renewal", "cluster.renewal"),
+    _check("cluster-keys", "cluster.keys"),
 )
 
 QUICK = tuple(check for check in CHECKS if check.is_quick)

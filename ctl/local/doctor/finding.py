@@ -3,10 +3,15 @@
 import errno
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from knarr.ctl.local.doctor.facts import Facts, FactUnavailable
+from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.state.errors import LocalClusterError
+
+if TYPE_CHECKING:
+    from knarr.ctl.local.doctor.facts import Facts
+
+REINSTALL = "reinstall knarr; if that does not help, report this as a bug"
 
 
 class Level(IntEnum):
@@ -38,7 +43,7 @@ class Check(NamedTuple):
     """``run`` is a pure function of facts. ``is_quick``: ``ctl up`` runs it too."""
 
     name: str
-    run: Callable[[Facts], Iterable[Finding]]
+    run: Callable[["Facts"], Iterable[Finding]]
     is_quick: bool = False
 
 
@@ -69,12 +74,12 @@ def error(text: str, remedy: str) -> Finding:
     return Finding(Level.ERROR, text, remedy)
 
 
-def run_checks(checks: Iterable[Check], facts: Facts) -> list[Result]:
-    """Run ``checks`` in order. If the facts for a check are unavailable, report that and continue."""
+def run_checks(checks: Iterable[Check], facts: "Facts") -> list[Result]:
+    """Run ``checks`` in order. If a check fails or its facts are unavailable, report that and continue."""
     return [Result(check.name, finding) for check in checks for finding in _run_check(check, facts)]
 
 
-def _run_check(check: Check, facts: Facts) -> Sequence[Finding]:
+def _run_check(check: Check, facts: "Facts") -> Sequence[Finding]:
     try:
         return list(check.run(facts))
     except LocalClusterError as err:  # the cluster's settings are unknown; the message has the remedy
@@ -84,3 +89,23 @@ def _run_check(check: Check, facts: Facts) -> Sequence[Finding]:
             message = f"not checked: requires root ({err.filename or err.strerror})"
             return [Finding(Level.NOTE, message, facts.as_root, is_unseen=True)]
         return [Finding(Level.NOTE, f"not checked: {err}", is_unseen=True)]
+    except ImportError as err:
+        return [cannot_import(err.__cause__ or err)]
+    except Exception as err:  # a bug, or a Python that lacks something; this command must work where others do not
+        text = f"not checked: the check failed with {_describe(err)}"
+        return [Finding(Level.WARNING, text, "report this as a bug", is_unseen=True)]
+
+
+def cannot_import(cause: BaseException) -> Finding:
+    """The finding for a module that fails to load. It is an error, because the cluster uses the same installation."""
+    text = f"not checked: a module cannot be imported: {_describe(cause)}"
+    return Finding(Level.ERROR, text, REINSTALL, is_unseen=True)
+
+
+def _describe(err: BaseException) -> str:
+    """An exception in one line, with the place that raised it."""
+    import traceback
+
+    frames = [frame for frame in traceback.extract_tb(err.__traceback__) if not frame.filename.startswith("<")]
+    place = f" ({frames[-1].filename}:{frames[-1].lineno})" if frames else ""
+    return f"{type(err).__name__}: {' '.join(str(err).split())}{place}"

@@ -7,6 +7,7 @@ from knarr.ctl.local.doctor.facts.host_platform import CHROOT, CONTAINER, USER_N
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
 from knarr.ctl.local.host.rootless import id_mapping
 from knarr.ctl.local.host.rootless.apparmor import profile_name
+from knarr.linux.host_profiles import SOURCES, unload_command
 
 CONTAINER_REMEDY = (
     "start the container with --privileged, or as a user other than root with --security-opt seccomp=unconfined "
@@ -15,6 +16,10 @@ CONTAINER_REMEDY = (
 APPARMOR_SYSCTL = "kernel.apparmor_restrict_unprivileged_userns"
 HOMES = ("/home", "/var/home", "/root", "/var/roothome")
 """SELinux labels the files below these directories as users' data."""
+SERVERS = ("/usr/sbin/mysqld", "/usr/sbin/mariadbd", "/usr/sbin/slapd", "/usr/sbin/named")
+"""Programs that popular images run from the same path as a distribution's package, which comes with a profile."""
+SNAP_PATHS = ("/snap/", "/usr/lib/snapd/")
+"""Images have no programs there."""
 SYSCTL_REMEDIES = {
     APPARMOR_SYSCTL: ("AppArmor restricts them", 0),
     "kernel.unprivileged_userns_clone": ("only root may create them", 1),
@@ -76,6 +81,30 @@ def _chroot_remedy(facts: Facts) -> str:
     if facts.user:
         return "run ctl outside of the chroot: the kernel does not allow user namespaces in a chroot"
     return "leave the chroot, run 'mount --rbind DIR DIR' with its directory, and enter it again"
+
+
+def apparmor(facts: Facts) -> Iterator[Finding]:
+    """Which of the host's profiles attach to programs in containers. With root, a container has its own profile."""
+    containers = "containers" if facts.user else "privileged containers"
+    profiles = [profile for profile in facts.apparmor_profiles if not profile.pattern.startswith(SNAP_PATHS)]
+    others = []
+    for profile in profiles:
+        server = next(filter(profile.attaches_to, SERVERS), None)
+        if server is None:
+            others.append(profile)
+            continue
+        text = f"the host's AppArmor profile {profile.name} also confines {server} in {containers}, so it may fail"
+        remedy = f"unless the host's own server needs that profile: {unload_command(profile.name, profile.file)}"
+        yield (warning if facts.user else note)(text, remedy)
+    if others and facts.user:
+        names = ", ".join(profile.name for profile in others)
+        command = f"sudo apparmor_parser -R {SOURCES}/FILE"
+        if len(others) == 1:
+            command = unload_command(others[0].name, others[0].file)
+        text = f"AppArmor profiles of the host also confine programs with the same paths in containers: {names}"
+        yield note(text, f"only if 'ctl why' names one of these profiles, unload it: {command}")
+    elif len(others) == len(profiles):
+        yield ok(f"no AppArmor profile of the host applies to {'' if facts.user else 'unprivileged '}containers")
 
 
 def selinux(facts: Facts) -> Iterator[Finding]:

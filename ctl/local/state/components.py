@@ -15,6 +15,7 @@ from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER
 from knarr.ctl.local.state.node_specs import spec_of
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.ctl.local.state.settings import Settings, store_of
+from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux.host_access import is_localhost_exported
 
 if TYPE_CHECKING:
@@ -319,6 +320,8 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
     ]
     if not settings.id_emulation:
         argv.append("--no-id-emulation")
+    elif rootless_user():
+        argv += [f"--userns-launcher={script}" for script in launcher()]
     if settings.keep_id:
         argv.append("--keep-id")
     if node.mark:

@@ -74,3 +74,12 @@ def test_the_apparmor_profile_is_attached_to_the_script_that_starts_the_keeper()
 def test_the_apparmor_profile_escapes_patterns_in_the_path() -> None:
     """apparmor_parser 4.1 reads these escapes as literal characters."""
     assert r' "/a\x20b/\x2a\x22\xc3\xbc/u.sh" ' in apparmor.profile_text(Path('/a b/*"ü/u.sh'))
+
+
+def test_the_apparmor_profile_replaces_that_of_a_release_with_top_level_packages(tmp_path: Path) -> None:
+    script = "ctl/local/host/rootless/userns.sh"
+    released = apparmor.profile_name(tmp_path / script)
+    assert apparmor.profile_name(tmp_path / "knarr" / script) != released  # a clone in a directory with that name
+    (tmp_path / "knarr").mkdir()
+    (tmp_path / "knarr/__init__.py").touch()
+    assert apparmor.profile_name(tmp_path / "knarr" / script) == released

@@ -3,30 +3,39 @@
 Tests pass an object with fake facts to a check instead.
 """
 
-from knarr.ctl.local.doctor.facts.cluster import Certificate, Cluster
-from knarr.ctl.local.doctor.facts.disk import Disk, DiskAndClock
-from knarr.ctl.local.doctor.facts.host_platform import Platform
-from knarr.ctl.local.doctor.facts.kernel import LOGIND, PROC, SYS, Cgroups
-from knarr.ctl.local.doctor.facts.limits import Limits
-from knarr.ctl.local.doctor.facts.network import CNI, Network
-from knarr.ctl.local.doctor.facts.parsing import FactUnavailable, Mount, mount_of, parse_config, parse_mounts
+from importlib import import_module
+from typing import TYPE_CHECKING, NoReturn
 
-__all__ = [
-    "CNI",
-    "LOGIND",
-    "PROC",
-    "SYS",
-    "Certificate",
-    "Cgroups",
-    "Disk",
-    "FactUnavailable",
-    "Facts",
-    "Mount",
-    "mount_of",
-    "parse_config",
-    "parse_mounts",
-]
+from knarr.ctl.local.doctor.facts.installation import Program
 
 
-class Facts(Platform, DiskAndClock, Limits, Network, Cluster):
+def _load(module: str, name: str) -> type:
+    """One part of the facts. If its module cannot be imported, only the checks that use it fail, with that error."""
+    try:
+        part: type = getattr(import_module(f"{__name__}.{module}"), name)
+    except Exception as err:
+        cause = err
+
+        def fail(self: object, fact: str) -> NoReturn:
+            raise ImportError(f"cannot import {__name__}.{module}") from cause
+
+        return type(name, (), {"__getattr__": fail})
+    return part
+
+
+if TYPE_CHECKING:
+    from knarr.ctl.local.doctor.facts.cluster import Cluster
+    from knarr.ctl.local.doctor.facts.disk import DiskAndClock
+    from knarr.ctl.local.doctor.facts.host_platform import Platform
+    from knarr.ctl.local.doctor.facts.limits import Limits
+    from knarr.ctl.local.doctor.facts.network import Network
+else:
+    Cluster = _load("cluster", "Cluster")
+    DiskAndClock = _load("disk", "DiskAndClock")
+    Platform = _load("host_platform", "Platform")
+    Limits = _load("limits", "Limits")
+    Network = _load("network", "Network")
+
+
+class Facts(Platform, DiskAndClock, Limits, Network, Cluster, Program):
     """The facts about this host. A fact that cannot be read raises OSError or FactUnavailable."""

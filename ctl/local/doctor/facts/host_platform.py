@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts.kernel import PROC, Kernel, read_sysctl
-from knarr.ctl.local.doctor.facts.parsing import FactUnavailable
 from knarr.ctl.local.host.port_forwarder import start as outside
-from knarr.ctl.local.host.rootless import apparmor, cgroup, id_mapping
-from knarr.linux import procfs
+from knarr.ctl.local.host.rootless import cgroup, id_mapping
+from knarr.ctl.local.state.userns_launcher import launcher
+from knarr.linux import host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
 
@@ -64,10 +65,11 @@ class Platform(Kernel):
         """The first step of a container's start that the kernel refuses, and why; see ``container_check.py``."""
         if os.geteuid() and not self.user:
             raise PermissionError(errno.EPERM, "the cluster belongs to root")
-        argv = [*apparmor.launcher(), sys.executable, "-P", "-m", "knarr.ctl.local.doctor.facts.container_check"]
+        argv = [*launcher(), sys.executable, "-P", "-m", "knarr.ctl.local.doctor.facts.container_check"]
         result = subprocess.run(argv, capture_output=True, text=True, check=False)
         if result.returncode:
-            raise FactUnavailable(f"the container test exited with code {result.returncode}")
+            last_line = "".join(f": {line}" for line in result.stderr.strip().splitlines()[-1:])
+            raise FactUnavailable(f"the container test exited with code {result.returncode}{last_line}")
         step, _, reason = result.stdout.strip().partition("\n")
         return (step, reason) if step else None
 
@@ -125,6 +127,11 @@ class Platform(Kernel):
         from knarr.ctl.local.host.systemd import is_installed
 
         return is_installed(self.layout)
+
+    @cached_property
+    def apparmor_profiles(self) -> list[host_profiles.HostProfile]:
+        """The enforced AppArmor profiles that attach to programs by their path."""
+        return host_profiles.read_enforced()
 
     @cached_property
     def enforces_selinux(self) -> bool:

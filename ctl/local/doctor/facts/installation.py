@@ -10,7 +10,7 @@ from pathlib import Path
 
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.sudo import as_typed, with_sudo
-from knarr.ctl.local.doctor.facts.parsing import FactUnavailable
+from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.resolution import resolve_settings

@@ -9,8 +9,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
+from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts.installation import Program
-from knarr.ctl.local.doctor.facts.parsing import FactUnavailable, Mount, parse_config, parse_mounts
+from knarr.ctl.local.doctor.facts.parsing import Mount, parse_config, parse_mounts
 from knarr.ctl.local.host.stop_unit import can_leave_session
 
 PROC, SYS = Path("/proc"), Path("/proc/sys")

@@ -4,11 +4,8 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.linux import procfs
-
-
-class FactUnavailable(Exception):
-    """A fact cannot be determined; the message has the reason."""
 
 
 class Mount(NamedTuple):

@@ -39,7 +39,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -52,10 +52,11 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, stop_unit, systemd
 from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.processes import Process
-from knarr.ctl.local.host.rootless import apparmor, cgroup, id_mapping
+from knarr.ctl.local.host.rootless import cgroup, id_mapping
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
+from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux import compat, procfs
 from knarr.linux import constants as linux
 from knarr.linux.host_access import SHIFT
@@ -234,7 +235,7 @@ def _name_of(pid: int) -> str:
 
 def keeper_command(label: str, flags: int, member: int = 0) -> list[str]:
     """The command line of a keeper: see holder.py."""
-    return [*apparmor.launcher(), sys.executable, "-I", "-S", str(KEEPER_SCRIPT), label, str(flags), str(member)]
+    return [*launcher(), sys.executable, "-I", "-S", str(KEEPER_SCRIPT), label, str(flags), str(member)]
 
 
 def _start_keeper(layout: Layout, before: Record, member: int) -> Record:
@@ -313,14 +314,15 @@ def _set_up_namespaces(has_cgroup: bool) -> None:
 
 @contextmanager
 def _kept_visible(path: Path) -> Iterator[None]:
-    """Mount what is at ``path`` there again after the block has covered it, if it is a mount. Raises OSError."""
-    if not os.path.ismount(path):
+    """Mount what is at ``path`` there again after the block has covered it, if the kernel allows that."""
+    with ExitStack() as stack:
+        tree = -1
+        with suppress(OSError):
+            tree = stack.enter_context(Held(open_tree(str(path)))) if path.is_mount() else -1
         yield
-        return
-    with Held(open_tree(str(path))) as tree:
-        yield
-        with Held(os.open(path, os.O_PATH | os.O_CLOEXEC)) as target:
-            move_mount(tree, target, str(path))
+        if tree >= 0:
+            with suppress(OSError), Held(os.open(path, os.O_PATH | os.O_CLOEXEC)) as target:
+                move_mount(tree, target)
 
 
 def _destroy_namespaces(keeper: Process) -> None:

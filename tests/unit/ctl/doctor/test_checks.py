@@ -26,24 +26,20 @@ from knarr.ctl.local.doctor import (
     report,
 )
 from knarr.ctl.local.doctor.checks import CHECKS, QUICK
-from knarr.ctl.local.doctor.facts import (
-    Certificate,
-    Cgroups,
-    Disk,
-    Facts,
-    FactUnavailable,
-    container_check,
-    mount_of,
-    parse_config,
-    parse_mounts,
-)
+from knarr.ctl.local.doctor.errors import FactUnavailable
+from knarr.ctl.local.doctor.facts import Facts, container_check
+from knarr.ctl.local.doctor.facts.cluster import Certificate
+from knarr.ctl.local.doctor.facts.disk import Disk
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, PI, WSL
+from knarr.ctl.local.doctor.facts.kernel import Cgroups
+from knarr.ctl.local.doctor.facts.parsing import mount_of, parse_config, parse_mounts
 from knarr.ctl.local.doctor.finding import Check, Finding, Level, ok, run_checks
 from knarr.ctl.local.host.port_conflicts import Conflict, forwarding_conflict
 from knarr.ctl.local.state.errors import AddressTaken, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.linux.firewall.plan import Obstacle
+from knarr.linux.host_profiles import HostProfile
 from knarr.linux.resolver import PodResolvConf, for_pods
 
 OK, NOTE, WARNING, ERROR = Level
@@ -74,6 +70,8 @@ APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
 REFUSED = {"user": 7, "refusal": (container_check.USER, "Operation not permitted")}
 PYTHONS = [Path("/home/ann/venv/bin/python"), Path("/usr/bin/python3")]
 SELINUX = {"enforces_selinux": True, "interpreter_paths": PYTHONS, "starts_at_boot": False}
+MYSQL = HostProfile("mysqld", "/usr/{,s}bin/mysqld", "/etc/apparmor.d/usr.sbin.mysqld")
+MAN, SNAP = HostProfile("/usr/bin/man", "/usr/bin/man"), HostProfile("confine", "/snap/snapd/1/snap-confine")
 SHORT = Certificate("store", 0, 40 * 86400)
 
 
@@ -89,6 +87,11 @@ def disk_with(**changes: Any) -> Any:
     ("check", "facts", "level", "text", "remedy"),
     [
         (kernel.version, {"release": "6.8.0-45-generic", "machine": "x86_64"}, OK, "6.8.0", ""),
+        (host_platform.apparmor, {"user": 7, "apparmor_profiles": [SNAP]}, OK, "no AppArmor profile", ""),
+        (host_platform.apparmor, {"apparmor_profiles": [MAN]}, OK, "unprivileged containers", ""),
+        (host_platform.apparmor, {"user": 7, "apparmor_profiles": [MAN]}, NOTE, "/usr/bin/man", "apparmor/.remove"),
+        (host_platform.apparmor, {"user": 7, "apparmor_profiles": [MYSQL]}, WARNING, "profile mysqld", MYSQL.file),
+        (host_platform.apparmor, {"apparmor_profiles": [MYSQL]}, NOTE, "in privileged containers", MYSQL.file),
         (kernel.version, {"release": "5.10.0", "machine": "aarch64"}, OK, "aarch64", ""),
         (kernel.version, {"release": "5.4.0-150", "machine": "x86_64"}, ERROR, "older than 5.10", "reboot"),
         (kernel.version, {"release": "6.8.0", "machine": "riscv64"}, ERROR, "riscv64", "x86_64 or aarch64"),
@@ -330,20 +333,6 @@ def disk_with(**changes: Any) -> Any:
             ERROR,
             "protobuf>=6.31,<8 is needed, and 5.29.3 is installed",
             "/v/python -m pip install 'protobuf>=6.31,<8'",
-        ),
-        (
-            environment.names,
-            {"foreign_packages": {"control": "/x/control"}, "shared_packages": {}},
-            ERROR,
-            "'control' is shadowed by another package of the same name, /x/control",
-            "pipx",
-        ),
-        (
-            environment.names,
-            {"foreign_packages": {}, "shared_packages": {"control": "control"}, "interpreter": "python"},
-            ERROR,
-            "same directory 'control'",
-            "python -m pip uninstall control",
         ),
         (cluster.components, {"components": {}}, OK, "no cluster", ""),
         (cluster.components, {"components": {"store": "Stopped", "proxy": "Stopped"}}, OK, "no cluster", ""),

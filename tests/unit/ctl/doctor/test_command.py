@@ -42,3 +42,41 @@ def test_up_warns_about_a_proxy_that_applies_to_the_cluster(
     captured = capfd.readouterr()
     assert "warning: https_proxy also applies to the cluster's 10.244.0.0/16" in captured.err and captured.out == ""
     assert "\n  export NO_PROXY=" in captured.err and "secret" not in captured.err
+
+
+BROKEN_DOCTOR = """
+import importlib.abc, runpy, sys
+
+class Broken(importlib.abc.MetaPathFinder):
+    def find_spec(self, name, path, target=None):
+        if name == "knarr.ctl.local.doctor." + broken:
+            raise AttributeError("planted")
+
+broken = sys.argv.pop(1)
+sys.meta_path.insert(0, Broken())
+if broken == "a check":
+    from knarr.ctl.local.doctor import clock
+    clock.time = lambda facts: {}["planted"]
+runpy.run_module("knarr.ctl", run_name="__main__")
+"""
+
+
+@pytest.mark.parametrize(
+    "broken, failed, level",
+    [
+        ("a check", "clock-time", "warning"),
+        ("clock", "clock-time", "error"),
+        ("facts.network", "network-resolver", "error"),
+        ("facts.installation", "python-dependencies", "error"),
+    ],
+)
+def test_a_check_that_fails_is_reported_and_the_others_run(
+    tmp_path: Path, broken: str, failed: str, level: str
+) -> None:
+    command = [sys.executable, "-c", BROKEN_DOCTOR, broken, "--state-dir", str(tmp_path), "doctor", "-o", "json"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert result.stderr == ""
+    findings = {finding["check"]: finding for finding in json.loads(result.stdout)["findings"]}
+    assert "planted" in findings[failed]["text"] and findings[failed]["level"] == level
+    if broken != "facts.installation":  # which every check needs
+        assert findings["kernel-version"]["level"] == findings["python-syscalls"]["level"] == "ok"
