@@ -20,7 +20,7 @@ PASSWORD_BYTES_MAX = 256
 
 def verify(password: bytes, hashed: bytes) -> bool:
     """Whether ``hashed`` is the hash of ``password``. Blocks for as long as the hash takes."""
-    if b"\0" in password or len(password) > PASSWORD_BYTES_MAX:
+    if not hashed or b"\0" in password or len(password) > PASSWORD_BYTES_MAX:
         return False
     if hashed.startswith(b"{PLAIN}"):
         computed = b"{PLAIN}" + password

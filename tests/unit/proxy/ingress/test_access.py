@@ -17,6 +17,7 @@ from knarr.control.api.kinds import by_name
 from knarr.control.api.networking import ingress_annotations
 from knarr.protos.k8s.core_v1_pb2 import Secret
 from knarr.proxy.ingress import passwords
+from knarr.proxy.ingress.access import Access
 from knarr.proxy.ingress.client import ClientConnection
 from knarr.proxy.ingress.state import Listener, ServerState
 
@@ -120,3 +121,17 @@ def test_unsupported_annotations_cause_warnings() -> None:
         assert "proxy-body-size is not supported" in ignored and "not served" in blocked and "auth-url" in blocked
     new.spec.ingressClassName = "nginx"
     assert not warnings_of(kind, new)
+
+
+def test_a_deny_list_applies_without_an_allow_list() -> None:
+    access = Access({"deny": ["192.0.2.0/24"]})
+    addresses = ["192.0.2.7", "::ffff:192.0.2.7", "unknown", "198.51.100.7"]
+    assert [address for address in addresses if access.check_source(address) is None] == ["198.51.100.7"]
+
+
+@pytest.mark.parametrize("hashed", [b"", b"!", b"*0", b"{SHA}a"])
+@pytest.mark.parametrize("has_crypt", [True, False])
+def test_no_password_matches_an_unusable_hash(hashed: bytes, has_crypt: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not has_crypt:
+        monkeypatch.setattr(passwords, "_load_crypt", lambda: None)
+    assert not any(passwords.verify(password, hashed) for password in (b"", b"any", hashed))
