@@ -7,6 +7,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
+from yarl import URL
 
 from knarr.control.client.config import ActAs, Target
 from knarr.control.client.http.login import Login
@@ -93,3 +94,9 @@ async def test_a_read_only_token_and_another_host_name_are_refused(browser, rece
     ] * 4
     assert await status_of(http, "GET", headers=headers | {"Host": "rebound.test"}) == 403
     assert not received
+
+
+async def test_only_the_files_of_the_ui_are_served_without_a_session(browser):
+    http, _ = browser
+    paths = ["/ui/index.html", "/ui/..%2Fstatic%2Findex.html", "/ui/host/network"]
+    assert [await status_of(http, "GET", URL(path, encoded=True)) for path in paths] == [200, 404, 401]

@@ -97,3 +97,10 @@ async def test_an_object_that_is_changed_during_the_confirmation_is_not_deleted(
     with pytest.raises(CtlError, match="changed by bob"):
         await _execute(client, REF, plan_for([created]))
     assert not client.deleted
+
+
+@pytest.mark.parametrize(("command", "expected"), [([1], [{"a": "1"}]), ([0], [])])
+async def test_a_deleted_object_is_created_only_to_undo_its_deletion(command, expected):
+    client = MemoryClient()
+    await _execute(client, REF, plan_for([write("create", a="1"), write("delete")], command))
+    assert [obj.data for obj in client.all(ConfigMap)] == expected

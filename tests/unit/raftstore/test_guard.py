@@ -9,7 +9,7 @@ from knarr.raftstore.auth.guard import Guard
 from knarr.raftstore.auth.tokens import SimpleTokens
 from knarr.raftstore.client import compare_version, op_delete, op_put, op_range
 from knarr.raftstore.command import Kind
-from knarr.raftstore.errors import EtcdError
+from knarr.raftstore.errors import EtcdError, RoleExists, UserExists
 from knarr.raftstore.identity import ANONYMOUS, CLUSTER, Identity
 from knarr.raftstore.mvcc.backend import Backend
 from knarr.raftstore.state_machine import StateMachine
@@ -109,6 +109,21 @@ def test_a_permission_that_is_taken_away_is_gone_at_once(state, kind, request_):
     assert allowed(state, Kind.PUT, pb.PutRequest(key=b"a")) == "writer both"
     state.apply(2, 1, kind, request_, CLUSTER)
     assert allowed(state, Kind.PUT, pb.PutRequest(key=b"a")) == "writer"
+
+
+def test_adding_a_user_or_a_role_does_not_replace_an_existing_one(state):
+    with pytest.raises(UserExists):
+        state.auth.add_user("root", b"another", False)
+    with pytest.raises(RoleExists):
+        state.auth.add_role("both")
+
+
+def test_a_user_without_a_password_never_gets_one(state):
+    state.auth.add_user("certified", b"first", no_password=True)
+    assert not state.auth.user("certified").password
+    for name in ("certified", "both"):
+        state.auth.change_password(name, b"second")
+    assert [state.auth.user(name).password for name in ("certified", "both")] == [b"", b"second"]
 
 
 def test_a_new_role_does_not_inherit_the_users_of_a_deleted_one(state):

@@ -112,3 +112,10 @@ async def test_the_controller_revokes_only_its_own_role_when_no_secret_is_needed
     users_role = Role(metadata={"name": "readers", "namespace": "shop"})
     client = await reconcile(*secret_grant("shop", {"tls"}), users_role, *remaining)
     assert (client.all(Role), client.all(RoleBinding)) == ([users_role], [])
+
+
+async def test_nothing_is_revoked_before_the_gateways_are_known():
+    controller = ProxyAccessController(environment(*secret_grant("shop", {"tls"})))
+    while len(controller.queue):
+        await controller.sync(await controller.queue.get())
+    assert not controller.client.deleted

@@ -111,3 +111,36 @@ def test_warnings_follow_the_enforced_level_and_unknown_stored_levels_are_strict
     assert standard_of({label + "enforce": "baseline"}, "warn") == Standard("baseline")
     assert standard_of({label + "warn": "restricted"}, "enforce") == Standard("privileged")
     assert standard_of({label + "enforce": "x", label + "enforce-version": "y"}, "enforce") == Standard("restricted")
+
+
+@pytest.mark.parametrize(
+    ("level", "container", "spec"),
+    [
+        ("baseline", {}, {"hostIPC": True}),
+        ("baseline", {"ports": [{"containerPort": 80, "hostPort": 80}]}, {}),
+        ("baseline", {"startupProbe": {"httpGet": {"host": "other", "port": 80}}}, {}),
+        ("baseline", {"securityContext": {"windowsOptions": {"hostProcess": True}}}, {}),
+        ("baseline", {"securityContext": {"appArmorProfile": {"type": "Unconfined"}}}, {}),
+        ("baseline", {"securityContext": {"seccompProfile": {"type": "Unconfined"}}}, {}),
+        ("baseline", {"securityContext": {"seLinuxOptions": {"role": "sysadm_r"}}}, {}),
+        ("baseline", {"securityContext": {"capabilities": {"add": ["NET_RAW"]}}}, {}),
+        ("baseline", {}, {"securityContext": {"windowsOptions": {"hostProcess": True}}}),
+        ("baseline", {}, {"securityContext": {"appArmorProfile": {"type": "Unconfined"}}}),
+        ("baseline", {}, {"securityContext": {"seccompProfile": {"type": "Unconfined"}}}),
+        ("baseline", {}, {"securityContext": {"seLinuxOptions": {"type": "spc_t"}}}),
+        ("baseline", {}, {"securityContext": {"sysctls": [{"name": "kernel.msgmax", "value": "1"}]}}),
+        ("restricted", {"securityContext": {"privileged": True}}, {}),
+        ("restricted", {"securityContext": {"allowPrivilegeEscalation": True}}, {}),
+        ("restricted", {"securityContext": {"capabilities": {"drop": ["ALL"], "add": ["CHOWN"]}}}, {}),
+        ("restricted", {"securityContext": {"capabilities": {"drop": ["NET_RAW"]}}}, {}),
+        ("restricted", {"securityContext": {"runAsNonRoot": False}}, {"securityContext": {"runAsNonRoot": True}}),
+        ("restricted", {"securityContext": {"runAsUser": 0}}, {}),
+        ("restricted", {}, {"securityContext": {"runAsUser": 0}}),
+        ("restricted", {}, {"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]}),
+    ],
+)
+def test_each_control_applies_to_every_kind_of_container(level: str, container: Any, spec: Any) -> None:
+    changed = {**container, "name": "c", "securityContext": SAFE | container.get("securityContext", {})}
+    for field in ("containers", "initContainers", "ephemeralContainers"):
+        pod = from_json({"apiVersion": "v1", "kind": "Pod", "spec": {field: [changed], **spec}})
+        assert len(violations(pod.spec, Standard(level), {})) == 1, field

@@ -1,4 +1,4 @@
-"""Concurrent deletion of namespaces."""
+"""What the deletion of a namespace reaches, and that namespaces are deleted concurrently."""
 
 import asyncio
 from typing import Any
@@ -9,6 +9,7 @@ from support.waiting import until_async
 from knarr.control.apiserver.background import namespace_deletion
 from knarr.control.client import Client
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Namespace
+from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole
 
 
 @pytest.fixture
@@ -61,6 +62,18 @@ async def test_a_new_namespace_with_the_name_of_a_deleted_one_keeps_its_objects(
     await client.delete(Namespace, "a")
     await until_async(lambda: rounds and (rounds[0].done() or rounds[1:]), "the deletion to end or to continue")
     assert await client.get(ConfigMap, "data", "a")
+
+
+async def test_only_the_objects_in_the_deleted_namespace_are_deleted(client: Client) -> None:
+    await client.create(ClusterRole(metadata={"name": "a"}))
+    for name in ("a", "ab"):
+        await client.create(Namespace(metadata={"name": name}))
+        await client.create(ConfigMap(metadata={"name": "data", "namespace": name}))
+    await client.delete(Namespace, "a")
+    await _wait_until_deleted(client, "a")
+    remaining = await client.list(ConfigMap, field_selector="metadata.name=data")
+    assert [obj.metadata.namespace for obj in remaining.items] == ["ab"]
+    assert await client.get(ClusterRole, "a")
 
 
 def test_an_empty_namespace_reports_no_failure() -> None:

@@ -9,15 +9,17 @@ from support.watch_caches import make
 from knarr.control.api import errors
 from knarr.control.api.formats.times import format_seconds
 from knarr.control.api.security import jointokens
+from knarr.control.api.storage import claims as claim_rules
 from knarr.control.controllers.auth.bootstrap_tokens import JoinTokenController
 from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController
 from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
 from knarr.control.controllers.cleanup.pod_gc import PodGCController, plan_garbage
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
 from knarr.control.controllers.jobs.job import JobController
-from knarr.control.controllers.nodes.lifecycle import NodeController
+from knarr.control.controllers.nodes.lifecycle import NodeController, evictions
 from knarr.control.controllers.storage.claims import ClaimController
 from knarr.control.controllers.storage.volumes import VolumeController
+from knarr.control.controllers.workloads import ownership, statefulset_identity
 from knarr.control.controllers.workloads.deployment_plan import _surplus_history
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -154,6 +156,32 @@ def test_the_history_limit_of_a_deployment_removes_only_the_oldest_replica_sets_
         assert [rs.metadata.name for rs in surplus] == expected
 
 
+def test_a_workload_adopts_only_active_pods_that_it_selects_and_that_have_no_controller():
+    selector, labels = "spec: {selector: {matchLabels: {app: db}}}", {"labels": {"app": "db"}}
+    pods = [
+        pod("orphan", **labels),
+        pod("unselected"),
+        pod("finished", phase="Succeeded", **labels),
+        pod("theirs", ownerReferences=[owner("db", "ReplicaSet", controller=True, uid="earlier")], **labels),
+    ]
+    assert ownership.claim(make("replicasets", "a/db", selector), pods).owned == pods[:1]
+    assert ownership.claim(make("replicasets", "a/db", selector, **DELETING), pods).owned == []
+
+
+def test_a_stateful_set_recognizes_only_its_own_pod_names():
+    names = ["db-1", "db-01", "db--1", "1", "db-backup-1"]
+    ordinals = [statefulset_identity.ordinal_of(make("statefulsets", "a/db"), pod(name)) for name in names]
+    assert ordinals == [1, None, None, None, None]
+
+
+def test_the_retention_policy_does_not_take_over_the_claim_of_a_predecessor():
+    current = make("statefulsets", "a/db", "spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}}")
+    claim = make("persistentvolumeclaims", "a/data-db-0", ownerReferences=[owner("db", "StatefulSet", uid="earlier")])
+    assert [reference.uid for reference in statefulset_identity.owners_of(current, claim, pod("db-0"), False)] == [
+        "earlier"
+    ]
+
+
 @pytest.mark.parametrize(("age_s", "is_deleted"), [(86399, False), (86400, True)])
 async def test_a_pending_signing_request_is_deleted_after_a_day(age_s, is_deleted):
     request = make("certificatesigningrequests", "web", creationTimestamp=format_seconds(int(NOW)))
@@ -183,6 +211,11 @@ async def test_a_node_that_has_left_is_deleted_unless_it_would_lose_an_administr
     assert bool((await sync(NodeController, "n1", node)).deleted) is is_deleted
 
 
+def test_only_a_no_execute_taint_evicts_pods():
+    effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"]
+    assert [len(evictions([core.Taint(key="k", effect=effect)], [pod()], NOW).now) for effect in effects] == [0, 0, 1]
+
+
 MOUNT = "volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]"
 
 
@@ -201,6 +234,20 @@ async def test_a_deleted_claim_stays_while_a_pod_on_a_node_uses_it(user, is_prot
     claim = make("persistentvolumeclaims", "a/data", finalizers=["kubernetes.io/pvc-protection"], **DELETING)
     client = await sync(ClaimController, "a/data", claim, user)
     assert bool(client.all(core.PersistentVolumeClaim)[0].metadata.finalizers) is is_protected
+
+
+@pytest.mark.parametrize(
+    ("owners", "is_own"),
+    [
+        ([owner("web", "Pod", controller=True)], True),
+        ([owner("web", "Pod", controller=True, uid="earlier")], False),
+        ([owner("web", "Pod")], False),
+        ([], False),
+    ],
+)
+def test_an_ephemeral_volume_never_uses_a_claim_that_only_has_its_name(owners, is_own):
+    claim = make("persistentvolumeclaims", "a/web-v", ownerReferences=owners)
+    assert (not claim_rules.ownership_error(pod(spec="volumes: [{name: v, ephemeral: {}}]"), claim)) is is_own
 
 
 def volume(reference="namespace: a, name: data, uid: uid-data", **metadata):

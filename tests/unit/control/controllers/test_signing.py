@@ -8,14 +8,17 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from support.memory_client import environment
 
 from knarr.control.api.security.nodecertificates import host_name
+from knarr.control.controllers.auth.certificates import CertificateController
 from knarr.control.controllers.auth.signing import NODE, SERVING, Authority, decide, denial_reason
 from knarr.ctl.local.state.pki import create_self_signed
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 
 KEY = ec.generate_private_key(ec.SECP256R1())
+USER = "kubernetes.io/kube-apiserver-client"
 JOINING = ("system:bootstrap:abcdef", "system:bootstrappers")
 
 
@@ -65,6 +68,21 @@ def test_requests_for_more_than_node_permissions_are_not_approved() -> None:
         is None
     )
     assert denial_reason(spec(NODE, *JOINING), request("admin"), NODES) is None
+    assert denial_reason(spec(USER, "system:node:c"), request("system:node:c"), NODES) is None
+
+
+@pytest.mark.parametrize(
+    "subject",
+    [
+        "CN=system:node:c,O=system:nodes,O=system:masters",
+        "CN=system:node:c,O=system:masters,O=system:nodes",
+        "CN=system:node:c,CN=admin,O=system:nodes",
+        "CN=admin,CN=system:node:c,O=system:nodes",
+    ],
+)
+def test_a_subject_with_a_second_group_or_name_is_not_approved(subject: str) -> None:
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name.from_rfc4514_string(subject))
+    assert denial_reason(spec(NODE, *JOINING), builder.sign(KEY, hashes.SHA256()), NODES) != ""
 
 
 @pytest.mark.parametrize(
@@ -137,3 +155,62 @@ def test_a_certificate_contains_only_what_was_requested(
     ]
     assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     assert certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier == b"mine"
+
+
+def pem_of(user: str, *hosts: str) -> bytes:
+    return request(user, hosts=hosts).public_bytes(serialization.Encoding.PEM)
+
+
+def forged(pem: bytes) -> bytes:
+    """The request with another name, which its key has not signed."""
+    der = x509.load_pem_x509_csr(pem).public_bytes(serialization.Encoding.DER).replace(b"node:c", b"node:d")
+    return x509.load_der_x509_csr(der).public_bytes(serialization.Encoding.PEM)
+
+
+async def after_one_sync(directory: Path, conditions: str, **fields: object) -> CertificateSigningRequest:
+    create_self_signed(directory, "ca")
+    status = {"conditions": [{"type": type_} for type_ in conditions.split()]}
+    csr = CertificateSigningRequest(metadata={"name": "x"}, spec={"groups": JOINING[1:], **fields}, status=status)
+    api = core.Service(metadata={"name": "kubernetes", "namespace": "default"}, spec={"clusterIP": "10.96.0.1"})
+    controller = CertificateController(environment(csr, api, *NODES), directory / "ca.crt", directory / "ca.key")
+    await controller.sync("x")
+    return controller.client.all(CertificateSigningRequest)[0]
+
+
+@pytest.mark.parametrize(
+    ("signer", "pem", "before", "after"),
+    [
+        (NODE, pem_of("system:node:c"), "", "Approved"),
+        (NODE, pem_of("system:node:c"), "Approved", "Approved signed"),
+        (NODE, pem_of("system:node:b"), "", "Denied"),
+        (NODE, pem_of("system:node:c"), "Denied", "Denied"),
+        (NODE, pem_of("system:node:c"), "Approved Failed", "Approved Failed"),
+        (NODE, forged(pem_of("system:node:c")), "Approved", "Approved Failed"),
+        (SERVING, pem_of("system:node:a", "192.0.2.1"), "", "Approved"),
+        (SERVING, pem_of("system:node:a", "10.96.0.1"), "", "Denied"),
+        (USER, pem_of("ann"), "", ""),
+        (USER, pem_of("ann"), "Reviewed", "Reviewed"),
+        (USER, pem_of("ann"), "Approved", "Approved signed"),
+        ("example.com/other", pem_of("ann"), "Approved", "Approved"),
+    ],
+    ids=lambda value: "" if isinstance(value, bytes) else None,  # signatures differ between processes
+)
+async def test_only_an_approved_request_for_the_clusters_signers_is_signed(
+    tmp_path: Path, signer: str, pem: bytes, before: str, after: str
+) -> None:
+    status = (await after_one_sync(tmp_path, before, signerName=signer, request=pem, username="system:node:a")).status
+    assert [condition.type for condition in status.conditions] + ["signed"] * bool(status.certificate) == after.split()
+
+
+@pytest.mark.parametrize(("requested_s", "expected_s"), [(600, 600), (0, 365 * 86400), (2**31 - 1, 365 * 86400)])
+async def test_a_certificate_lasts_as_long_as_requested_and_at_most_a_year(
+    tmp_path: Path, requested_s: int, expected_s: int
+) -> None:
+    csr = await after_one_sync(
+        tmp_path, "Approved", signerName=USER, request=pem_of("ann"), expirationSeconds=requested_s
+    )
+    certificate = x509.load_pem_x509_certificate(csr.status.certificate)
+    backdated_s = 300
+    assert (
+        certificate.not_valid_after_utc - certificate.not_valid_before_utc
+    ).total_seconds() == backdated_s + expected_s

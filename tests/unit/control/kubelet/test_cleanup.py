@@ -6,6 +6,7 @@ import pytest
 from support.memory_client import MemoryClient, fill
 from support.watch_caches import make
 
+from knarr.control.api.storage.claims import DataSourceError, clone_source
 from knarr.control.kubelet import kubelet as kubelet_module
 from knarr.control.kubelet.logs.paths import remove_log, remove_logs
 from knarr.control.kubelet.storage import volumes as volumes_module
@@ -50,6 +51,22 @@ async def test_only_a_released_volume_of_this_node_with_the_policy_delete_is_rem
     await provisioner._remove(volume.metadata.name)
     assert files(tmp_path) == ["pvc-other/db", *([] if is_removed else ["pvc-uid-data/db"])]
     assert bool(provisioner.client.deleted) is is_removed
+
+
+def test_a_clone_cannot_read_the_volume_of_another_claim(tmp_path):
+    def source_for(volume, namespace=""):
+        reference = f"{{kind: PersistentVolumeClaim, name: data, namespace: '{namespace}'}}"
+        clone = make("persistentvolumeclaims", "a/clone", f"spec: {{dataSourceRef: {reference}}}")
+        clone.spec.resources.CopyFrom(CLAIM.spec.resources)
+        source = make("persistentvolumeclaims", "a/data", "spec: {volumeName: v}")
+        return clone_source(clone, lambda name: source, lambda name: volume)
+
+    own, foreign = (volume_for(CLAIM, StorageClass(), "n1", tmp_path) for _ in range(2))
+    foreign.spec.claimRef.namespace = "b"
+    assert source_for(own) is own
+    for arguments in ([foreign], [own, "b"]):
+        with pytest.raises(DataSourceError):
+            source_for(*arguments)
 
 
 def test_cloning_again_does_not_overwrite_the_copy_and_follows_no_link(tmp_path):

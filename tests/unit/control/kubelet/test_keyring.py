@@ -54,6 +54,7 @@ def test_credentials_match_any_spelling_of_their_server(server: str, image: str)
         ("*.azurecr.io", "azurecr.io/a"),
         ("*.io", "me.azurecr.io/a"),
         ("est", "host.test/a"),
+        ("host.test", "host.test.evil.test/a"),
     ],
 )
 def test_credentials_do_not_match_other_servers(server: str, image: str) -> None:

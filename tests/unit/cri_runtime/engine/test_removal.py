@@ -24,6 +24,7 @@ from knarr.cri_runtime.engine.model.mounts import requested_mounts
 from knarr.cri_runtime.engine.model.record import Attempt, Container, Mount, State
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.cri_runtime.engine.volumes import ANONYMOUS, Volume
+from knarr.cri_runtime.pod.extensions import CONTAINER
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2 as pb
 
@@ -145,6 +146,17 @@ async def test_a_container_is_lost_only_with_its_current_sandbox_and_leaves_its_
     assert (node.containers, node.volumes) == ([], ["own"])
 
 
+async def test_a_new_engine_keeps_a_damaged_container_and_ignores_those_of_another_engine(node):
+    pods = [cri.PodSandbox(metadata={"uid": uid}, annotations={CONTAINER: "{"}) for uid in ("damaged", "foreign")]
+    node.engine.cri.ListPodSandbox.return_value = cri.ListPodSandboxResponse(items=pods)
+    node.engine.cri.ListContainers.return_value = cri.ListContainersResponse()
+    (directory := node.engine.state_dir / "containers/damaged").mkdir(parents=True)
+    await node.engine.containers.load()
+    await node.engine.containers.converge()
+    assert node.engine.containers.unreadable == [str(directory)]
+    assert directory.exists() and not node.engine.cri.RemovePodSandbox.called
+
+
 async def test_a_new_engine_completes_a_removal_unless_the_container_has_run_since(node):
     containers = node.engine.containers
     for name, started_at in (("removed", S), ("restarted", S - 1)):
@@ -219,9 +231,16 @@ async def test_a_volume_that_a_container_uses_or_may_use_is_not_removed(node):
     assert node.volumes == ["anonymous", "data"]
 
 
+async def test_a_volume_without_a_record_is_anonymous_only_if_its_name_is_random(node):
+    for name in ("data", "a" * 64):
+        (node.engine.state_dir / "volumes" / name / "_data").mkdir(parents=True)
+    await node.send("POST /volumes/prune")
+    assert node.volumes == ["data"]
+
+
 async def test_recovery_removes_only_what_a_creation_or_a_removal_has_left(node):
     directory = node.engine.state_dir / "volumes"
-    kept = ["moved/backup/db", "moved/volume.json", "plain/_data/db"]
+    kept = ["moved/backup/db", "moved/volume.json", "plain/_data/db", "~copy/volume.json"]
     for name in (*kept, "half/volume.json", ".removed-1/_data/db"):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text("{}")
@@ -254,6 +273,19 @@ def test_rmi_deletes_an_image_only_with_its_last_tag_and_never_under_a_running_c
     else:
         with pytest.raises(Conflict, match=expected):
             plan_removal(image, name, containers, force)
+
+
+@pytest.mark.parametrize(("name", "untagged"), [("web:1", ["web:1"]), ("db:1", ["db:1", f"db@{IMAGE_ID}"])])
+async def test_rmi_of_one_tag_removes_a_digest_only_with_the_last_tag_of_its_repository(node, name, untagged):
+    def full(*names):
+        return [f"docker.io/library/{name}" for name in names]
+
+    digests = full(f"web@{IMAGE_ID}", f"db@{IMAGE_ID}")
+    image = pb.Image(id=IMAGE_ID, repo_tags=full("web:1", "web:2", "db:1"), repo_digests=digests)
+    node.engine.images.Inspect.return_value = pb.InspectResponse(image=image)
+    assert await node.send(f"DELETE /images/{name}") == 200
+    requests = [call.args[0] for call in node.engine.images.Remove.mock_calls]
+    assert requests == [pb.RemoveRequest(image=name, untag=True) for name in full(*untagged)]
 
 
 @pytest.mark.parametrize(

@@ -74,3 +74,22 @@ async def test_only_the_selected_cache_mounts_that_no_build_uses_are_removed(tmp
     async with mounts.use(used) as path:
         mounts.clear({selected.cache_id, used.cache_id})
         assert [directory.exists() for directory in (*paths, path)] == [False, True, True]
+
+
+async def test_an_image_is_in_use_until_the_last_of_its_own_containers_is_gone(store, add, tar, e):
+    shared, other = [(await add(layers=[tar(e(name, b""))])).id for name in "ab"]
+    for image, container in ((shared, "one"), (shared, "two"), (other, "one")):
+        store.pin(image, container)
+    store.unpin(shared, "one")
+    assert (await store.prune()).deleted == ()
+    store.unpin(shared, "two")
+    assert (await store.prune()).deleted == (shared,)
+
+
+async def test_the_end_of_one_pull_does_not_expose_the_blobs_of_another(store):
+    async with store.holding():
+        digest = store.blobs.put(b"not in a manifest yet")
+        async with store.holding():
+            pass
+        await store.sweep()
+        assert digest in store.blobs

@@ -1,4 +1,4 @@
-"""Artifacts and referrers in the node's store, between registries, and in files. Needs root: layers are unpacked."""
+"""Artifacts and referrers in the node's store, between registries, and in files."""
 
 import json
 from collections.abc import AsyncIterator, Callable
@@ -20,7 +20,6 @@ from knarr.cri_runtime.images.transfer import archive
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 
-pytestmark = pytest.mark.root
 Make = Callable[..., Any]
 SIGNATURE, CONTENTS, CHART = "application/x.signature", "application/x.contents+json", "application/x.chart"
 

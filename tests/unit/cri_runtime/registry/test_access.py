@@ -18,6 +18,7 @@ from knarr.cri_runtime.images.oci.manifest import ImageConfig, Platform
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
+from knarr.cri_runtime.registry import app
 from knarr.cri_runtime.registry.serve import CertificateError, Options, running
 from knarr.cri_runtime.registry.users import UsersFileError, crypt, load_users
 
@@ -69,6 +70,22 @@ async def test_only_the_permitted_local_users_can_push(tmp_path: Path, who: str,
 
         assert await asyncio.to_thread(ask, "POST", "/v2/r/blobs/uploads/") == status
         assert await asyncio.to_thread(ask, "GET", "/v2/") == 200
+
+
+@pytest.mark.parametrize(
+    ("who", "uid", "is_denied"), [("root", 0, False), ("root", 1000, True), ("root", None, True), ("nobody", 0, True)]
+)
+async def test_every_method_that_changes_the_registry_is_guarded(
+    tmp_path: Path, pushes: Any, monkeypatch: pytest.MonkeyPatch, who: str, uid: int | None, is_denied: bool
+) -> None:
+    monkeypatch.setattr(app, "owner_of", lambda *ends: uid)
+    async with running(tmp_path, "127.0.0.1:0", Options(pushes=who)) as address:
+        for method in ("POST", "PUT", "PATCH", "DELETE"):
+            assert (await pushes.status(method, f"http://{address}/v2/r/blobs/uploads/x") == 403) is is_denied
+
+
+async def test_a_password_does_not_end_at_a_null_character(tmp_path: Path) -> None:
+    assert not await load_users(users_file(tmp_path)).allow(aiohttp.encode_basic_auth("bob", "secret\0more"))
 
 
 @pytest.mark.parametrize("text", ["bob", "bob:", "bob:plain", ":$6$a$b"])

@@ -139,3 +139,9 @@ async def test_a_manifest_that_awaits_its_index_gets_a_grace_period(served: Runn
     digest = await pushes.image(served.base, "", b"layer")
     await served.collector.collect()
     assert await pushes.status("GET", f"{served.base}/v2/r/manifests/{digest}") == 200
+
+
+async def test_an_image_that_is_pushed_by_digest_is_kept_by_default(served: RunningRegistry, pushes: Any) -> None:
+    manifest = await pushes.image(served.base, "", b"layer")
+    await served.collector.collect()
+    assert served.blobs >= {manifest, Digest.of(b"layer")}

@@ -3,6 +3,7 @@
 Source: Kubernetes' references "Authenticating" and "Managing Service Accounts".
 """
 
+import asyncio
 import json
 import time
 from contextvars import Context
@@ -10,8 +11,10 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from support.waiting import until_async
 from support.watch_caches import NODE, feed_of, granting, make, put, remove
 
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.control.api import errors, meta
 from knarr.control.api.security import jointokens
 from knarr.control.api.security.nodecertificates import generate_key
@@ -200,3 +203,14 @@ async def test_a_token_secret_is_deleted_only_if_its_account_is_gone(account, ui
     registry = Registry(ACCOUNT, token_secret(account, uid))
     await token_secrets._reconcile(registry, token_secret(account, uid), "CA")
     assert len(registry.feed.cache(account_tokens.SECRETS)) == is_kept
+
+
+async def test_other_types_of_secrets_are_not_deleted_with_an_account():
+    registry = Registry(
+        make("secrets", "a/password", annotations={token_secrets.ACCOUNT_NAME: "gone"}), token_secret("gone")
+    )
+    secrets = registry.feed.cache(account_tokens.SECRETS)
+    running = asyncio.create_task(token_secrets.run_token_secrets(registry, lambda: "CA"))
+    await until_async(lambda: secrets.get("/registry/secrets/a/token") is None, "the deletion of the token")
+    await cancel_and_wait(running)
+    assert len(secrets) == 1

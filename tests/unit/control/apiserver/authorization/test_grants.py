@@ -103,12 +103,14 @@ def test_an_aggregated_role_has_only_the_rules_of_the_roles_that_it_selects_now(
     aggregated = aggregate(view, [view, selected])
     assert aggregated.rules == selected.rules
     assert not aggregate(aggregated, [aggregated, secrets]).rules
+    assert not aggregate(make("clusterroles", "custom", f"{rule}, {READS_SECRETS}"), [secrets]).rules
 
 
 def test_only_nodes_and_the_proxy_get_the_permissions_of_a_proxy():
     feed, request = feed_of(make("networkpolicies", "a/deny")), Attributes("list", "pods")
     users = [NODE, User("system:kube-proxy"), ANN, User("system:node:n1"), User("n1", ("system:nodes",))]
     assert [is_allowed(user, request, feed) for user in users] == [True, True, False, False, False]
+    assert not any(is_allowed(user, GET_SECRET, feed) for user in users)
 
 
 def test_without_a_login_only_the_health_and_the_version_are_readable():
@@ -183,6 +185,16 @@ def test_a_review_is_about_its_subject_and_ignores_a_submitted_result():
     assert not review(SubjectAccessReview, ROOT, "ann", subresource="status")
     assert not review(SelfSubjectAccessReview, ANN, namespace="b")
     assert review(LocalSubjectAccessReview, ROOT, "ann", {"namespace": "a"})
+
+
+@pytest.mark.parametrize(
+    ("operator", "values", "expected"), [("In", ["n1"], True), ("NotIn", ["n1"], False), ("In", ["n1", "n2"], False)]
+)
+def test_only_a_selector_for_one_value_grants_access_in_a_review(operator, values, expected):
+    selector = {"requirements": [{"key": "spec.nodeName", "operator": operator, "values": values}]}
+    pods = {"verb": "list", "resource": "pods", "fieldSelector": selector}
+    review = SubjectAccessReview(spec={"user": NODE.name, "groups": NODE.groups, "resourceAttributes": pods})
+    assert evaluate_review(review, ROOT, feed_of()).status.allowed is expected
 
 
 ALWAYS_CHECKED = partial(run_hooks, CHECKING_HOOKS, ())

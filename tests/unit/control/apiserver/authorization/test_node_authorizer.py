@@ -110,6 +110,8 @@ def test_a_volume_of_an_earlier_claim_with_the_same_name_grants_nothing():
     volume = "spec: {claimRef: {namespace: a, name: data, uid: old}, csi: {nodeStageSecretRef: {name: key}}}"
     feed = feed_of(*OBJECTS, make("persistentvolumes", "disk", volume))
     assert verbs(feed, "secrets", "a/key") == ""
+    put(feed, make("persistentvolumes", "disk", volume.replace("uid: old", "uid: ''")))
+    assert verbs(feed, "secrets", "a/key") == READ
 
 
 def test_only_a_node_of_an_earlier_release_has_the_wider_permissions(cluster):

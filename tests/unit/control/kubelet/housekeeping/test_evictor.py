@@ -1,8 +1,9 @@
-"""Pods and images that change while the kubelet relieves node pressure."""
+"""Which pods and images the kubelet gives up to relieve node pressure, also if they change meanwhile."""
 
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
@@ -11,6 +12,7 @@ from knarr.control.kubelet.config.settings import EvictionPolicy, ImagePolicy
 from knarr.control.kubelet.config.thresholds import parse_thresholds
 from knarr.control.kubelet.cri.runtime import RuntimeCallError
 from knarr.control.kubelet.decisions.eviction.pressure import Level
+from knarr.control.kubelet.decisions.eviction.ranking import exceeded_limit
 from knarr.control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
 from knarr.control.kubelet.housekeeping.evictor import Evictor
 from knarr.control.kubelet.housekeeping.image_gc import ImageCollector
@@ -88,3 +90,31 @@ async def test_an_image_that_cannot_be_removed_does_not_block_the_others() -> No
     none: Any = None
     await ImageCollector(runtime, none, ImagePolicy(age_min_s=0), lambda *_: None).remove_unused()
     assert removed == ["good"]
+
+
+async def test_a_critical_pod_is_not_evicted_for_its_storage(workers: dict[str, PodWorker]) -> None:
+    workers["stays"].subject.pod.spec.priority = 2_000_000_000  # type: ignore[union-attr]
+    await evictor(workers, lambda: None).check_limits()
+    assert [uid for uid, worker in workers.items() if worker._eviction is not None] == ["ends"]
+
+
+@pytest.mark.parametrize(("used_bytes", "is_evicted"), [(1024, False), (1025, True)])
+def test_a_pod_is_evicted_only_above_a_limit(pod: Make, used_bytes: int, is_evicted: bool) -> None:
+    def container(name: str) -> dict[str, Any]:
+        return {"name": name, "image": "i", "resources": {"limits": {"ephemeral-storage": "1Ki"}}}
+
+    usage = PodUsage({"main": ContainerUsage(layer=Space(used_bytes))})
+    assert bool(exceeded_limit(pod(container("main")), usage)) is is_evicted
+    assert bool(exceeded_limit(pod(container("main"), container("idle")), usage)) is is_evicted
+    with_volume = pod(volumes=[{"name": "v", "emptyDir": {"sizeLimit": "1Ki"}}])
+    assert bool(exceeded_limit(with_volume, PodUsage(volumes={"v": Space(used_bytes)}))) is is_evicted
+
+
+async def test_a_full_disk_discards_only_the_files_of_finished_pods(workers: dict[str, PodWorker]) -> None:
+    workers["ends"].subject.pod.status.phase = "Succeeded"  # type: ignore[union-attr]
+    for worker in workers.values():
+        worker.discard = worker.disk_released.set  # type: ignore[method-assign]
+    instance = evictor(workers, lambda: None)
+    instance._collector = AsyncMock()
+    await instance._reclaim(*parse_thresholds({"nodefs.available": "1Gi"}, {}, {}, {}))
+    assert [uid for uid, worker in workers.items() if worker.disk_released.is_set()] == ["ends"]
