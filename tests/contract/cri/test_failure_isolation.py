@@ -135,7 +135,7 @@ def test_containers_that_cannot_start_get_a_stopped_event(own_runtime: Any) -> N
     stream.cancel()
 
 
-def test_a_cancelled_removal_continues_in_the_background(own_runtime: Any) -> None:
+def test_a_cancelled_removal_can_be_repeated(own_runtime: Any) -> None:
     for number in range(24):
         request = cri.RemovePodSandboxRequest(pod_sandbox_id=own_runtime.run_sandbox()[0])
         first = own_runtime.cri.RemovePodSandbox.future(request)

@@ -51,9 +51,10 @@ async def test_malformed_frames_affect_only_their_connection(data: bytes, knarr_
 async def test_messages_that_are_not_requests_are_rejected(method: str, knarr_server: Any) -> None:
     async with open_channel(knarr_server.url) as channel:
         call = channel.unary_unary(f"/etcdserverpb.{method}")
-        for junk in (b"\xff\xff\xff\xff", b"\x0a\xff", b"\x0a\x02\xff\xfe"):
-            with contextlib.suppress(grpc.aio.AioRpcError):
-                await call(junk, timeout=10)
+        for junk in (b"\xff\xff\xff\xff", b"\x0a\xff", b"\x0a\x05\xff\xfe"):
+            with pytest.raises(grpc.aio.AioRpcError) as caught:
+                await call(junk, timeout=60)
+            assert caught.value.code() is not grpc.StatusCode.DEADLINE_EXCEEDED
     async with Client([knarr_server.url]) as client:
         await client.put(b"a", b"1")
 

@@ -215,12 +215,14 @@ def test_a_backend_reported_as_unresponsive_is_avoided():
     assert set(picks(balancer, 4)) == {POD_A, POD_B}
 
 
-def test_a_backend_that_timed_out_is_avoided_for_longer_than_one_that_refused():
+@pytest.mark.parametrize("is_silent", [True, False])
+def test_a_backend_that_timed_out_is_avoided_for_longer_than_one_that_refused(is_silent):
     balancer, clock = make(POD_A, POD_B)
     slot = balancer.pick("c")
-    balancer.failed(slot, is_silent=True)
-    clock.now += 20
+    balancer.failed(slot, is_silent)
     assert slot.backend not in picks(balancer, 4)
+    clock.now += 20
+    assert (slot.backend not in picks(balancer, 4)) is is_silent
 
 
 def test_a_hairpin_connection_from_the_kernel_returns_to_the_same_backend():

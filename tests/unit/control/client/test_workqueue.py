@@ -4,6 +4,7 @@ import asyncio
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.clocks import run_in_virtual_time
 
 from knarr.control.client import WorkQueue
 
@@ -38,16 +39,24 @@ async def test_a_waiting_worker_is_woken_and_delays_keep_the_earliest() -> None:
         assert await worker == "a"
 
 
-async def test_failures_double_the_delay_until_forgotten() -> None:
-    queue = WorkQueue(base_delay_s=0.001, max_delay_s=0.004)
-    for count in range(1, 6):
-        queue.add_rate_limited("a")
-        assert queue.failures("a") == count
-        async with asyncio.timeout(60):
-            assert await queue.get() == "a"
-        queue.done("a")
-    queue.forget("a")
-    assert queue.failures("a") == 0
+def test_failures_double_the_delay_until_forgotten() -> None:
+    async def delay_after_a_failure(queue: WorkQueue, key: str) -> float:
+        loop = asyncio.get_running_loop()
+        failed_at = loop.time()
+        queue.add_rate_limited(key)
+        assert await queue.get() == key
+        queue.done(key)
+        return loop.time() - failed_at
+
+    async def play() -> None:
+        queue = WorkQueue(base_delay_s=1, max_delay_s=10)
+        assert [await delay_after_a_failure(queue, "a") for _ in range(6)] == [1, 2, 4, 8, 10, 10]
+        assert await delay_after_a_failure(queue, "b") == 1
+        assert queue.failures("a") == 6
+        queue.forget("a")
+        assert await delay_after_a_failure(queue, "a") == 1
+
+    run_in_virtual_time(play())
 
 
 @settings(max_examples=100)

@@ -18,7 +18,7 @@ def test_priority_then_age() -> None:
     assert keys(queue, 4.0) == ["important", "old", "new"]
 
 
-def test_unschedulable_pod_waits_for_a_relevant_change_and_its_backoff() -> None:
+def test_unschedulable_pod_waits_for_a_relevant_change() -> None:
     queue = Queue()
     queue.add("p", 0, 0.0)
     assert keys(queue, 0.0) == ["p"]

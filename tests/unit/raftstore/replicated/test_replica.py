@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest import mock
 
 import pytest
 from support.waiting import until_async
@@ -100,7 +101,10 @@ async def test_two_nodes_are_sent_a_snapshot_in_one_turn(cluster: Any) -> None:
     await leader.write(put("before"))
     snapshot = leader._make_snapshot()
     others = [node.id for node in cluster.nodes.values() if node is not leader]
-    leader.send([MsgSnap(id, leader.id, leader._core.term, snapshot) for id in others])
+    messages = [MsgSnap(id, leader.id, leader._core.term, snapshot) for id in others]
+    with mock.patch.object(leader._peers, "send", wraps=leader._peers.send) as send:
+        leader.send(messages)
+    assert [call.args for call in send.mock_calls] == [(message, snapshot.values) for message in messages]
     await leader.write(put("after"))
 
 
