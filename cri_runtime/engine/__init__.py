@@ -1,12 +1,8 @@
 """The container engine: Docker's Engine API on top of a node's runtime. README.md lists the files."""
 
 import os
-import sys
 import zlib
-from collections.abc import Sequence
 from pathlib import Path
-
-from knarr.installation.aliases import full_name
 
 SOCKET = "docker.sock"
 """The name of the engine's socket, beside the runtime's."""
