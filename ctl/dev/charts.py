@@ -78,9 +78,7 @@ def _preview_with_dependencies(release: Release) -> Preview:
 
 
 def _sources(release: Release) -> list[Path]:
-    names = [flag.removeprefix("--values=") for flag in release.flags if flag.startswith("--values=")]
-    names += [flag.rpartition("=")[2] for flag in release.flags if flag.startswith("--set-file=")]
-    files = [Path(name) for name in names if "://" not in name]
+    files = release.files()
     return files + _chart_sources(Path(release.chart)) if is_chart(Path(release.chart)) else files
 
 

@@ -23,6 +23,7 @@ from knarr.control.client import Client
 from knarr.ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version, run_helm
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.handed_files import require_small_chart, require_small_file
 from knarr.rpc.blocking_client import run_blocking
 
 CHART_FILE = "Chart.yaml"
@@ -63,6 +64,16 @@ class Release:
         *flags, chart = _source(self)
         return [f"--namespace={self.namespace}", *self.flags, *flags, self.name, chart]
 
+    def files(self) -> list[Path]:
+        """The local files that ``flags`` name. helm splits each flag at commas."""
+        names = []
+        for flag, _, text in (word.partition("=") for word in self.flags):
+            if flag == "--values":
+                names += text.split(",")
+            elif flag == "--set-file":
+                names += [item.rpartition("=")[2] for item in text.split(",")]
+        return [Path(name) for name in names if name and "://" not in name]
+
 
 class Preview(NamedTuple):
     """The objects of a chart's directories crds/, and those of its templates, with all hooks."""
@@ -88,9 +99,13 @@ def is_auxiliary(document: Document) -> bool:
 
 
 def with_name(release: Release) -> Release:
-    """The release with its default name, if it has no other. Raises CtlError, also if helm is missing."""
+    """The release with its default name, if it has no other. Raises CtlError, also if helm cannot process it."""
     if not shutil.which("helm"):
         fail(f"{release.chart} is a Helm chart, which needs helm: {INSTALL_HINT}")
+    for file in release.files():
+        require_small_file(file)
+    if not release.repo and is_chart(Path(release.chart)):
+        require_small_chart(Path(release.chart))
     return release if release.name else replace(release, name=_chart_name(release))
 
 
