@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
@@ -32,6 +33,15 @@ _BODIES: dict[ResourceKind, Callable[[Project, str], Data]] = {
     "networks": engine_requests.network_body,
     "volumes": engine_requests.volume_body,
 }
+
+
+class Drift(Enum):
+    """How an existing network or volume differs from the file."""
+
+    NONE = auto()
+    FOREIGN = auto()
+    """It lacks a setting, but was not created for this file, so it is never recreated."""
+    CHANGED = auto()
 
 
 @dataclass
@@ -87,23 +97,29 @@ def apply_change(
     report_detail(f"{kind.title()} {name} {'Recreated' if change.exists else 'Created'}")
 
 
-def _needs_recreation(kind: str, desired: Data, existing: "Resource", may_delete: Callable[[str], bool]) -> bool:
-    name, marks = desired["Name"], existing.get("Labels") or {}
+def find_drift(kind: str, desired: Data, existing: "Resource") -> Drift:
+    """Pure: compare a network or volume with the request that would create it."""
+    marks = existing.get("Labels") or {}
     if any(marks.get(label) != desired["Labels"][label] for label in (labels.PROJECT, f"{labels.LABEL}.{kind}")):
-        # Other differences are only warnings, but this one would give isolated services access to the outside.
-        if desired.get("Internal") and not existing.get("Internal"):
-            fail(f"network {name} is not internal, and was not created for this file: remove it, or use another name")
-        if _lacks_setting(desired, existing):
-            warn(f"{kind} {name} was not created for this file, and keeps its other settings until it is removed")
-        return False
+        return Drift.FOREIGN if _lacks_setting(desired, existing) else Drift.NONE
     if SETTINGS_HASH in marks:
         has_changed = bool(marks[SETTINGS_HASH] != desired["Labels"][SETTINGS_HASH])
     else:  # docker compose or an earlier release has created it
         has_changed = _lacks_setting(desired, existing)
-    if has_changed and kind == "volume" and not may_delete(name):
+    return Drift.CHANGED if has_changed else Drift.NONE
+
+
+def _needs_recreation(kind: str, desired: Data, existing: "Resource", may_delete: Callable[[str], bool]) -> bool:
+    name, drift = desired["Name"], find_drift(kind, desired, existing)
+    if drift is Drift.FOREIGN:
+        # Other differences are only warnings, but this one would give isolated services access to the outside.
+        if desired.get("Internal") and not existing.get("Internal"):
+            fail(f"network {name} is not internal, and was not created for this file: remove it, or use another name")
+        warn(f"{kind} {name} was not created for this file, and keeps its other settings until it is removed")
+    if drift is Drift.CHANGED and kind == "volume" and not may_delete(name):
         warn(f"volume {name} keeps its earlier settings until it is removed, which deletes its data")
         return False
-    return has_changed
+    return drift is Drift.CHANGED
 
 
 def _lacks_setting(desired: Data, existing: "Resource") -> bool:
