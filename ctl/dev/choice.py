@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from knarr.ctl.client.objects.charts import is_chart
+from knarr.ctl.client.objects.manifests import Kustomization
 from knarr.ctl.dev.discovery.candidates import Format, clear_choice, find_candidates, format_commands
 from knarr.ctl.dev.discovery.files import is_compose_file, is_skaffold_file
 from knarr.ctl.dev.skaffold.config import NAMES as SKAFFOLD_NAMES
@@ -41,6 +42,14 @@ class Selection:
     def needs_chart(self) -> bool:
         """Whether one of the flags is for Helm."""
         return bool(self.values or self.settings or self.release)
+
+    def arguments(self) -> list[str]:
+        """The arguments of ``ctl dev`` that make this selection."""
+        options = [("-k" if isinstance(name, Kustomization) else "-f", name) for name in self.files]
+        flags = {"--image": self.images, "--profile": self.profiles, "--module": self.modules}
+        flags |= {"--values": self.values, "--set": self.settings, "--release": [*filter(None, [self.release])]}
+        options += [(flag, value) for flag, values in flags.items() for value in values]
+        return [*self.services, *(word for option in options for word in option)]
 
 
 @dataclass(frozen=True)

@@ -1,8 +1,11 @@
 """Decides which volume claims of a StatefulSet belong to a project. Pure."""
 
 import re
+from collections.abc import Iterable
 
+from knarr.control.api.meta import ApiObject
 from knarr.ctl.dev.origin import ORIGIN
+from knarr.ctl.dev.ownership import Mark
 from knarr.ctl.dev.workloads import PROJECT, add_metadata
 from knarr.ctl.projects.compose.schema import Data
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
@@ -36,6 +39,17 @@ def was_created_by(claim: PersistentVolumeClaim, stateful_set: StatefulSet) -> b
         and dict(spec.selector.matchLabels).items() <= dict(labels).items()
         and labels.get(PROJECT) in {item.metadata.labels.get(PROJECT) for item in spec.volumeClaimTemplates}
     )
+
+
+def mark_of(obj: ApiObject, stateful_sets: Iterable[StatefulSet] = ()) -> Mark:
+    """The mark of an object. A claim that still has that of an immutable template belongs to its StatefulSet."""
+    mark = Mark(obj.metadata.labels.get(PROJECT, ""), obj.metadata.annotations.get(ORIGIN, ""))
+    if not isinstance(obj, PersistentVolumeClaim):
+        return mark
+    for stateful_set in (item for item in stateful_sets if item.metadata.namespace == obj.metadata.namespace):
+        if was_created_by(obj, stateful_set) and mark in map(mark_of, stateful_set.spec.volumeClaimTemplates):
+            return mark_of(stateful_set)
+    return mark
 
 
 def deletes_claims(stateful_set: StatefulSet) -> bool:

@@ -4,10 +4,12 @@ import errno
 import signal
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from hashlib import sha256
 from os import fsencode
+from os.path import abspath
 from pathlib import Path
 
 from knarr.control.client import Client
@@ -77,6 +79,9 @@ def dev(
     output: str | None = cli.option("-o", "--output", type=cli.choice("json"), help="With --dry-run: the format."),
     down: bool = cli.option("--down", help="Delete the objects that 'ctl dev' created from this directory, and exit."),
     volumes: bool = cli.option("--volumes", help="With --down: also delete their volumes, and the data in them."),
+    take_over: str | None = cli.option(
+        "--take-over", metavar="DIRECTORY", help="First take over the objects and data that were deployed from there."
+    ),
 ) -> None:
     """Build the application in this directory, run it in the local cluster, and update it when you save a file.
 
@@ -102,6 +107,7 @@ def dev(
         refuse_with("--down", {"SERVICE": services, "--logs": logs, "--no-logs": no_logs})
     if exec_service is not None:
         refuse_with("--exec", {"--down": down, "--run-on": run_on, "--logs": logs, "--no-logs": no_logs})
+        refuse_with("--exec", {"--take-over": take_over})
         if not services:
             fail(f"--exec needs a command, such as: ctl dev --exec {exec_service} -- sh")
     if no_logs:
@@ -113,7 +119,7 @@ def dev(
     files = resolve_files(files, kustomization)
     selection = Selection(files, images, profiles, services, values, settings, release, modules)
     if dry_run:
-        refuse_with("--dry-run", {"--down": down, "--exec": exec_service})
+        refuse_with("--dry-run", {"--down": down, "--exec": exec_service, "--take-over": take_over})
         return _print_plan(context, selection, run_on or "", as_json=bool(output))
     _require_local_cluster(context)
     # SIGTERM needs the same cleanup as Ctrl-C. The dashboard's key q sends it too.
@@ -122,16 +128,23 @@ def dev(
     try:
         run_blocking(client.version())  # fail before the build if the cluster is stopped
         origin = Origin(Path.cwd(), context.current_namespace())
-        objects = Objects(client, project_id(*origin), origin)
+        arguments = ["-n", context.namespace] if context.namespace else []
+        arguments += replace(selection, services=()).arguments() if exec_service else selection.arguments()
+        arguments += ["--run-on", run_on] if run_on else []
+        arguments += ["--down"] if down else []
+        objects = Objects(client, project_id(*origin), origin, arguments)
         if exec_service is not None:
             from knarr.ctl.dev.existing import run_in_service
 
+            _settle_ownership(context, objects, origin, None, deploys=False)
             return run_in_service(context, client, origin, selection, exec_service, services)
         if down:
+            _settle_ownership(context, objects, origin, take_over, deploys=False)
             return _take_down(context, client, objects, origin, volumes, run_on)
         with _exclusive(context.layout.state_dir, objects.project):
             from knarr.ctl.dev.session import Display, develop
 
+            _settle_ownership(context, objects, origin, take_over, deploys=True)
             develop(
                 context, client, objects, selection, run_on or "", Display(logs if logs or no_logs else None, verbose)
             )
@@ -149,6 +162,20 @@ def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bo
     print_plan(selection, namespace, bool(context.namespace), run_on, as_json)
 
 
+def _settle_ownership(context: Context, objects: Objects, origin: Origin, take_over: str | None, deploys: bool) -> None:
+    from knarr.ctl.dev.existing import find_engine
+    from knarr.ctl.dev.takeover import settle_ownership
+
+    # Links are not resolved, since the recorded path may now be one.
+    requested = Path(abspath(take_over)) if take_over else None  # noqa: PTH100
+    with ExitStack() as stack:
+        if requested and requested != origin.directory:
+            other = project_id(requested, origin.namespace)
+            stack.enter_context(_exclusive(context.layout.state_dir, other, str(requested)))
+        engine = find_engine(context, origin)
+        run_blocking(settle_ownership(objects, engine, origin, requested, deploys))
+
+
 def _take_down(
     context: Context, client: Client, objects: Objects, origin: Origin, with_claims: bool, place: str | None
 ) -> None:
@@ -162,7 +189,7 @@ def _take_down(
     WebStatus(client, objects.project, origin.namespace).delete()  # of a command that was killed
     engine = find_engine(context, origin)
     was_on_engine = engine and place != PODS and engine.remove_all(find_project(Selection()), with_claims)
-    uninstall_releases = partial(uninstall, client, context.layout.kubeconfig)
+    uninstall_releases = partial(uninstall, client, objects, context.layout.kubeconfig)
     was_on_pods = place != ENGINE and run_blocking(objects.delete_all(with_claims, uninstall_releases))
     if not was_on_engine and not was_on_pods:
         report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
@@ -172,7 +199,7 @@ def _take_down(
 
 
 @contextmanager
-def _exclusive(state_dir: Path, project: str) -> Iterator[None]:
+def _exclusive(state_dir: Path, project: str, place: str = "this directory") -> Iterator[None]:
     """Two loops would replace each other's pods. The lock is an abstract socket, which leaves no file behind."""
     with socket.socket(socket.AF_UNIX) as lock:
         try:
@@ -180,7 +207,7 @@ def _exclusive(state_dir: Path, project: str) -> Iterator[None]:
         except OSError as err:
             if err.errno != errno.EADDRINUSE:
                 raise
-            fail("'ctl dev' is already running in this directory: stop it, or use another namespace with -n")
+            fail(f"'ctl dev' is already running in {place}: stop it, or use another namespace with -n")
         yield
 
 

@@ -16,7 +16,7 @@ from knarr.ctl.dev.application import load_compose_project
 from knarr.ctl.dev.choice import Selection
 from knarr.ctl.dev.engine.resources import Resources
 from knarr.ctl.dev.engine.target import find_service
-from knarr.ctl.dev.origin import ORIGIN, Origin, directory_of, project_id
+from knarr.ctl.dev.origin import Origin, project_id
 from knarr.ctl.dev.placement import Presence
 from knarr.ctl.dev.pods import main_container, workload_name
 from knarr.ctl.dev.workloads import PROJECT
@@ -48,15 +48,13 @@ def find_project(selection: Selection) -> Project | None:
 
 
 def presence_on_pods(client: Client, origin: Origin, project: Project) -> Presence:
-    """How much of a project the cluster has, also from before a move, or from ``ctl compose convert``."""
+    """How much of a project the cluster has, also from ``ctl compose convert``."""
 
     def is_own(obj: Any) -> bool:
-        labels, annotation = obj.metadata.labels, obj.metadata.annotations.get(ORIGIN, "")
-        is_part = labels.get(PART_OF) == object_name(project.name)
-        if PROJECT not in labels:
-            return bool(is_part)
-        has_same_name = is_part or directory_of(annotation).name == origin.directory.name
-        return labels[PROJECT] == project_id(*origin) or origin.was(labels[PROJECT], annotation, has_same_name)
+        labels = obj.metadata.labels
+        if PROJECT in labels:
+            return bool(labels[PROJECT] == project_id(*origin))
+        return bool(labels.get(PART_OF) == object_name(project.name))
 
     def find(kind: Any) -> list[Any]:
         objects = run_blocking(client.list(kind, origin.namespace)).items

@@ -2,7 +2,7 @@
 
 An object gets the project's label only if ``ctl dev`` creates it, and only objects with that label are ever deleted.
 Namespaces, CRDs and PersistentVolumes contain the data of others, so they never get the label. A claim is deleted only
-by ``--down --volumes``.
+by ``--down --volumes``. ``takeover.py`` has made sure that no other project has the same label.
 
 Every edit converges. Removed objects are deleted first, because a new one may need their node port; the label finds
 those that were removed while no loop was running. An object with a changed immutable field is deleted and created
@@ -19,7 +19,8 @@ import time
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from pathlib import Path
+from typing import Any, NoReturn
 
 from knarr.control.api.kinds import KNOWN, UnknownKind, by_kind, by_message
 from knarr.control.api.meta import ApiObject
@@ -34,7 +35,8 @@ from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
 from knarr.ctl.dev import claims
 from knarr.ctl.dev.large_objects import apply_any_size, last_applied, patch_between
-from knarr.ctl.dev.origin import ORIGIN, Origin, directory_of
+from knarr.ctl.dev.origin import ORIGIN, Origin
+from knarr.ctl.dev.ownership import Mark, format_apart, format_choice
 from knarr.ctl.dev.workloads import (
     CHART,
     PROJECT,
@@ -85,11 +87,13 @@ def in_apply_order(documents: Sequence[Data]) -> list[Data]:
 class Objects:
     """The objects of one project in the cluster. The methods raise CtlError and ApiError."""
 
-    def __init__(self, client: Client, project: str, origin: Origin | None = None) -> None:
-        self._client, self.project, self._origin = client, project, origin
-        self._annotation = origin.annotation() if origin else ""
-        self._former_ids: set[str] = set()
-        """The IDs that the project had before its directory was moved."""
+    def __init__(
+        self, client: Client, project: str, origin: Origin | None = None, arguments: Sequence[str] = ()
+    ) -> None:
+        """``arguments`` are those of the command, for the remedies that repeat it."""
+        self._client, self.project, self.arguments = client, project, arguments
+        self._origin = origin or Origin(Path.cwd(), "default")
+        self._annotation = self._origin.annotation()
         self.has_found_charts = False
         """Whether ``recover`` has found a Helm release or its objects."""
         self._applied: dict[Key, tuple[type, Data | None]] = {}
@@ -108,43 +112,38 @@ class Objects:
             report_detail(f"namespace/{name} created")
 
     async def recover(self, documents: Sequence[Data], defined: Collection[Key]) -> None:
-        """Find the objects of earlier runs, also before a move. ``apply`` deletes those that are not ``defined``."""
-        for document in documents:
-            found = [await self.find(document)]
-            if document["kind"] == "StatefulSet" and isinstance(obj := from_json(document, unknown=[]), StatefulSet):
-                found += [claim for claim in await self._claims(obj) if claims.is_named_by(claim, obj)]
-            for live in filter(None, found):
-                name = (document["metadata"].get("labels") or {}).get(PART_OF)
-                old = directory_of(live.metadata.annotations.get(ORIGIN, ""))
-                is_same_directory_name = bool(self._origin and self._origin.directory.name == old.name)
-                await self._adopt_if_moved(
-                    live, is_same_directory_name or live.metadata.labels.get(PART_OF, "") == name
-                )
+        """Find the objects of earlier runs. ``apply`` deletes those that are not ``defined``."""
         unselected = {*defined} - {*map(key_of, documents)}
         for obj in await self.own_objects():
             is_applied = LAST_APPLIED in obj.metadata.annotations  # a controller may have copied the label to it
             if CHART in obj.metadata.annotations or is_revision(obj):
                 self.has_found_charts = True
-            elif is_applied and not obj.metadata.ownerReferences and key_of_object(obj) not in unselected:
+            elif is_applied and key_of_object(obj) not in unselected:
                 self._applied.setdefault(key_of_object(obj), (type(obj), None))
 
-    async def own_objects(self) -> list[Any]:
-        """The objects with the project's label, after taking over those from before its directory was renamed."""
-        found, former_ids = await self._labeled(PROJECT), {*self._former_ids}
-        for obj in found:
-            await self._adopt_if_moved(obj, False)
-        return [*filter(self.owns, found if self._former_ids == former_ids else await self._labeled(PROJECT))]
+    async def find_marked(self) -> list[tuple[Any, Mark]]:
+        """The objects of all projects, each with its mark."""
+        found = await self._labeled()
+        stateful_sets = [obj for obj in found if isinstance(obj, StatefulSet)]
+        # A controller's copies of a mark, as on old ReplicaSets, may be outdated.
+        return [(obj, claims.mark_of(obj, stateful_sets)) for obj in found if not _is_generated(obj)]
 
-    async def _adopt_if_moved(self, live: ApiObject, has_same_name: bool) -> None:
-        owner, annotation = live.metadata.labels.get(PROJECT), live.metadata.annotations.get(ORIGIN, "")
-        if not self._origin or owner is None or owner in (self.project, *self._former_ids):
-            return
-        if self._origin.was(owner, annotation, has_same_name):
-            report_progress(f"The project was moved from {directory_of(annotation)}: its objects and data are kept.")
-            for obj in await self._labeled(f"{PROJECT}={owner}"):
-                if not obj.metadata.ownerReferences or isinstance(obj, PersistentVolumeClaim | Pod):
-                    await self._mark(obj)
-            self._former_ids.add(owner)
+    async def own_objects(self) -> list[Any]:
+        """The project's objects, without those that their controllers delete."""
+        found = await self.find_marked()
+        return [obj for obj, mark in found if mark.project == self.project and not obj.metadata.ownerReferences]
+
+    async def take_over(self, found: Sequence[tuple[Any, Mark]], adopted: Collection[Mark]) -> None:
+        """Give the project's mark to the ``adopted`` objects, and bring it up to date on those that keep data."""
+        for label in sorted({mark.project for mark in adopted} - {self.project}):
+            for pod in (await self._client.list(Pod, label_selector=f"{PROJECT}={label}")).items:
+                if pod.metadata.ownerReferences:
+                    await self._mark(pod)
+        # The marks with an identity go last, because after an interruption they prove who owns the others.
+        for obj, mark in sorted(found, key=lambda item: item[1].has_identity(self._origin.namespace)):
+            is_outdated = claims.mark_of(obj) != (self.project, self._annotation)
+            if is_outdated and (mark in adopted or (mark.project == self.project and is_kept(obj))):
+                await self._mark(obj)
 
     async def _mark(self, obj: ApiObject) -> None:
         patch = {"metadata": {"labels": {PROJECT: self.project}, "annotations": {ORIGIN: self._annotation}}}
@@ -163,6 +162,7 @@ class Objects:
             if checks_all or self._applied.get(key, (None, None))[1] != document:
                 live = await self.find(document)
                 self.check_owner(document, live, is_converted)
+                await self.check_claims(document, live)
                 pending[key] = document, live
         for key in sorted(self._applied.keys() - {*map(key_of, documents)} - self.kept):
             if live := await self._find(self._applied[key][0], key):
@@ -263,11 +263,9 @@ class Objects:
             for stateful_set in stateful_sets:
                 await self._mark_claims(stateful_set)
             found = await self.own_objects()
-        # Controllers copy the label to the objects that they create, and delete these themselves.
-        found = [obj for obj in found if not obj.metadata.ownerReferences]
         if uninstall and any(map(is_revision, found)):
             await uninstall(found)
-            left = [obj for obj in await self.own_objects() if not obj.metadata.ownerReferences]  # such as its hooks
+            left = await self.own_objects()  # such as its hooks
             found = [*{key_of_object(obj): obj for obj in (*found, *left)}.values()]
         for obj in sorted(found, key=lambda obj: DELETION_ORDER.get(key_of_object(obj).kind, 2)):
             await (self._delete(obj) if is_revision(obj) else self.delete_if_owned(obj, with_claims))
@@ -290,13 +288,13 @@ class Objects:
                     images |= images_of(obj)
         return images
 
-    async def _labeled(self, selector: str) -> list[Any]:
+    async def _labeled(self) -> list[Any]:
         await self._client.learn()
         found: list[Any] = []
         for kind in (kind for kind in KNOWN.stored() if kind.native != "Endpoints"):  # deleted with their Service
             try:
                 with suppress(errors.NotFound):
-                    found += (await self._client.list(kind.message, label_selector=selector)).items
+                    found += (await self._client.list(kind.message, label_selector=PROJECT)).items
             except errors.InternalError as err:  # a conversion webhook may be down
                 warn(f"cannot list {kind.resource}, so those of earlier runs are not deleted: {err.message}")
         return found
@@ -327,22 +325,44 @@ class Objects:
 
     def check_owner(self, document: Data, live: Any, is_converted: bool = False) -> None:
         """Raise CtlError if the project must not change the ``live`` object of a document."""
-        if live is None or (owner := live.metadata.labels.get(PROJECT)) == self.project:
+        if live is None or self.owns(live):
             return
-        key = key_of(document)
-        target = f"{key} -n {key.namespace}" if key.namespace else str(key)
-        remedy = f"use another namespace with -n, or run 'ctl delete {target}'"
-        if key.kind == CLAIM or by_message(live).custom or (key.kind == "StatefulSet" and claims.deletes_claims(live)):
-            remedy = (
-                "use another namespace with -n, or take it over with its data: "
-                f"ctl label {target} {PROJECT}={self.project} --overwrite"
-            )
-        if owner:
-            place = directory_of(text) if (text := live.metadata.annotations.get(ORIGIN)) else owner
-            fail(f"{key} belongs to 'ctl dev' in another directory or namespace ({place}): {remedy}")
         is_foreign = is_converted and live.metadata.labels.get(PART_OF) != document["metadata"]["labels"][PART_OF]
-        if is_foreign or key.kind in RECREATED_KINDS:
-            fail(f"{key} already exists, and 'ctl dev' did not create it: {remedy}")
+        if PROJECT in live.metadata.labels or is_foreign or document["kind"] in RECREATED_KINDS:
+            self.refuse(live)
+
+    async def check_claims(self, document: Data, live: Any) -> None:
+        """Raise CtlError if a StatefulSet would use the claims that another project has left."""
+        if document["kind"] != "StatefulSet" or not isinstance(obj := from_json(document, unknown=[]), StatefulSet):
+            return
+        own = [live] if self.owns(live) else []
+        for claim in await self._claims(obj):
+            if claims.is_named_by(claim, obj) and claims.mark_of(claim, own).project not in ("", self.project):
+                self.refuse(claim)
+
+    def refuse(self, live: Any, is_hook: bool = False) -> NoReturn:
+        """Raise CtlError for an object that is in the project's way, with the commands that resolve the conflict."""
+        key, mark = key_of_object(live), claims.mark_of(live)
+        target = f"{key} -n {key.namespace}" if key.namespace else str(key)
+        remedy = f"To delete it, run:\n  ctl delete {target}"
+        if is_hook and key.kind != CLAIM:
+            remedy = f"The chart's hook would delete it: rename or disable the hook, or run 'ctl delete {target}'."
+        elif _has_data(live) or key.kind == "Secret":
+            remedy = f"To take it over with its data: ctl label {target} {PROJECT}={self.project} --overwrite"
+        fail(self.format_conflict(str(key), mark, remedy))
+
+    def format_conflict(self, subject: str, mark: Mark, remedy: str) -> str:
+        """The error for something with another mark. ``remedy`` is for when ``--take-over`` does not apply."""
+        problem = f"{subject} already exists, and 'ctl dev' did not create it"
+        if mark.project:
+            place = mark.directory if mark.origin else mark.project
+            problem = f"{subject} belongs to 'ctl dev' in another directory or namespace ({place})"
+        if mark.has_identity(self._origin.namespace):
+            return f"{problem}.{format_choice(mark, self._origin, self.arguments)}"
+        if mark.project and not mark.origin:
+            remedy += "\nIf this project was moved, add --take-over with its previous directory."
+        apart = format_apart(self._origin, self.arguments)
+        return f"{problem}. {remedy}\nTo start apart from it, in another namespace:\n  {apart}"
 
     async def _apply_one(self, document: Data, live: Any) -> None:
         key, manifest = key_of(document), self._manifest(document, live)
@@ -428,12 +448,19 @@ class Objects:
             )
 
 
+def _is_generated(obj: ApiObject) -> bool:
+    return bool(obj.metadata.ownerReferences) and not isinstance(obj, PersistentVolumeClaim)
+
+
+def _has_data(live: ApiObject) -> bool:
+    """Whether deleting an object could delete data."""
+    if isinstance(live, StatefulSet):
+        return claims.deletes_claims(live)
+    return key_of_object(live).kind == CLAIM or bool(by_message(live).custom)
+
+
 def _require_no_data(live: ApiObject, err: errors.Invalid) -> None:
-    if (
-        key_of_object(live).kind == CLAIM
-        or by_message(live).custom
-        or (isinstance(live, StatefulSet) and claims.deletes_claims(live))
-    ):
+    if _has_data(live):
         fail(
             f"{err.message}\nReplacing {key_of_object(live)} could delete data. Undo the change, "
             "or run 'ctl dev --down --volumes', which deletes all data of the application"

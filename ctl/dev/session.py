@@ -53,7 +53,7 @@ def develop(
     loop = Loop(context, is_quiet=not display.is_verbose, owner=owner)
     target: Cluster | Engine
     if project and placement.runs_on == ENGINE:
-        resources = Resources(connect(context), origin)
+        resources = Resources(connect(context), origin, objects.arguments)
         name = about["composeProject"] = resources.name_for(project)
         if name != project.name:
             report_progress(f"For 'ctl compose', the project is: -p {name}")

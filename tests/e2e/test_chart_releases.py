@@ -4,6 +4,7 @@ import json
 import random
 import re
 import subprocess
+from base64 import b64decode
 from functools import partial
 
 import pytest
@@ -78,7 +79,9 @@ class Chart(Project):
         return {key: item for key, item in run_blocking(self.state()).items() if not key[1].startswith("sh.helm.")}
 
     def take_down(self, with_claims=True):
-        run_blocking(self.objects.delete_all(with_claims, partial(uninstall, self.client, self.kit.kubeconfig)))
+        run_blocking(
+            self.objects.delete_all(with_claims, partial(uninstall, self.client, self.objects, self.kit.kubeconfig))
+        )
 
 
 @pytest.fixture
@@ -134,6 +137,46 @@ def test_data_outlives_a_repeated_installation_and_an_upgrade_by_hand(chart):
     run_helm(["upgrade", "shop", str(chart.directory)], chart.kit.kubeconfig)
     chart.take_down(with_claims=False)
     assert "deletionTimestamp" not in chart.kit.get("pvc/rows")["metadata"]
+
+
+@mainly_with(4)
+def test_no_hook_replaces_an_object_of_the_user(chart):
+    def secret(name, events):
+        document = manifest("Secret", name, stringData={"key": "default"})
+        document["metadata"]["annotations"] = {"helm.sh/hook": events}
+        return document
+
+    def create(name):
+        chart.kit.apply(manifest("Secret", name, stringData={"key": "mine"}))
+
+    create("early")
+    assert "secret/early already exists" in chart.install([secret("early", "post-install")])
+    assert not chart.install([secret("early", "pre-upgrade"), secret("late", "pre-delete")])
+    assert "secret/early already exists" in chart.install([secret("early", "pre-upgrade")])
+    create("late")
+    chart.take_down()
+    assert [item["data"] for item in chart.kit.get("secrets")] == [{"key": "bWluZQ=="}] * 2
+
+
+@mainly_with(3)
+def test_a_generated_password_lasts_as_long_as_the_data_and_a_copy_gets_neither(chart, capsys):
+    def documents(host):
+        data = {"password": "{{ $word := randAlpha 9 }}{{ $word }}", "url": "sql://u:{{ $word }}@" + host}
+        return [manifest("Secret", "login", stringData=data), manifest("PersistentVolumeClaim", "rows", spec=STORAGE)]
+
+    def login():
+        return {name: b64decode(text).decode() for name, text in chart.kit.get("secret/login")["data"].items()}
+
+    assert not chart.install(documents("db"))
+    first = login()
+    chart.stop()
+    assert not chart.install(documents("db")) and login() == first
+    assert "generates a new secret/login at each upgrade" in capsys.readouterr().err
+    chart.take_down(with_claims=False)
+    (directory := chart.directory / "copy").mkdir()
+    assert "--take-over" in Chart(chart.client, directory, chart.kit).install(documents("db"))
+    assert not chart.install(documents("other"))
+    assert login() == first | {"url": f"sql://u:{first['password']}@other"}
 
 
 @mainly_with(4)

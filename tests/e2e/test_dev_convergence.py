@@ -19,6 +19,7 @@ from knarr.control.client import Client, errors
 from knarr.ctl.dev.application import Selection, load_application
 from knarr.ctl.dev.objects import Objects
 from knarr.ctl.dev.origin import Origin, project_id
+from knarr.ctl.dev.takeover import settle_ownership
 from knarr.ctl.dev.workloads import PROJECT, key_of, prepare
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.testkit.cluster import TemporaryCluster
@@ -46,7 +47,7 @@ class Project:
         self.stop()
 
     def stop(self):
-        origin = Origin(self.directory, self.namespace)
+        origin = self.origin = Origin(self.directory, self.namespace)
         self.objects, self.is_running = Objects(self.client, project_id(*origin), origin), False
 
     def move(self, name, how=Path.rename):
@@ -54,12 +55,13 @@ class Project:
         self.directory = self.directory.with_name(name)
         self.stop()
 
-    async def deploy(self, *documents):
+    async def deploy(self, *documents, take_over=None):
         (self.directory / "all.yaml").write_text("\n---\n".join(map(json.dumps, documents)))
         loaded = load_application(Selection(), self.directory, set()).documents
         for document in loaded:
             document["metadata"]["namespace"] = self.namespace
         if not self.is_running:
+            await settle_ownership(self.objects, None, self.origin, take_over)
             await self.objects.recover(loaded, {*map(key_of, loaded)})
         prepare(loaded, self.objects.project, lambda container: None, {})
         await self.objects.apply(loaded, False, True)
@@ -218,9 +220,15 @@ async def test_a_moved_directory_keeps_its_data_and_a_copy_does_not_take_it(proj
     original = project.directory
     project.move("copy", shutil.copytree)
     for _ in range(2):  # an unrelated project does not inherit the data of a deleted one either
-        with pytest.raises(CtlError, match=r"rows belongs to .*/renamed\): .* with its data: ctl label"):
+        with pytest.raises(CtlError, match=r"belongs to .*/renamed\)\.\n.*\n.* --take-over .*/renamed\n"):
             await project.deploy(*documents)
         shutil.rmtree(original, ignore_errors=True)
+        project.stop()
+    await project.deploy(database(replicas=2, podManagementPolicy="Parallel"), take_over=original)
+    await project.wait_for(PersistentVolumeClaim, "data-db-1")
+    assert (await project.all(PersistentVolumeClaim))["data-db-0"].metadata.uid == before["data-db-0"]
+    await project.objects.delete_all(True)
+    assert not await project.all(PersistentVolumeClaim)
 
 
 async def test_down_finds_the_objects_of_a_moved_directory_and_keeps_what_a_chart_keeps(project):
@@ -228,6 +236,7 @@ async def test_down_finds_the_objects_of_a_moved_directory_and_keeps_what_a_char
     password["metadata"]["annotations"] = {"helm.sh/resource-policy": "keep"}
     await project.deploy(password, manifest("Secret", "other"))
     project.move("renamed")
+    await settle_ownership(project.objects, None, project.origin, deploys=False)
     await project.objects.delete_all(False)
     assert [*await project.all(Secret)] == ["password"]
 

@@ -194,6 +194,11 @@ def test_the_engine_keeps_addresses_and_data(app: Directory, dev: str) -> None:
         output.expect("because the project's volumes are there")
         for name in ("image", "anonymous", "named"):
             app.expect_page(f"{url}/{name}/row", "kept")
+    app.sh("cp -a . ../clone && cd .. && rm -r renamed && mv clone renamed")
+    error = app.sh(f"! {dev} --down --volumes")
+    app.sh(re.search("ctl dev .*--take-over .*", error)[0])
+    with app.running(dev):
+        app.expect_page(f"{url}/anonymous/row", "kept")
     app.sh(f"{dev} --down --volumes")
     assert app.sh("ctl container ps -aq; ctl container volume ls -q; ctl container network ls -q -f type=custom") == ""
 

@@ -52,7 +52,7 @@ CONTROLLER_PREFIX = re.compile(
     r"([^/]*\.)?(ingress\.kubernetes\.io|nginx\.(org|com)|haproxy[^/]*|konghq\.com|knarr\.dev)/"
 )
 """Matches the annotations that configure an ingress controller."""
-BOOKKEEPING = ("knarr.dev/origin", "knarr.dev/chart")
+BOOKKEEPING = ("knarr.dev/origin", "knarr.dev/chart", "knarr.dev/generated-from")
 """What ``ctl dev`` records on any object that it deploys."""
 RESTRICTION = re.compile(
     r"(?<!global-)auth|jwt|(allow|white|deny|black)-?list|snippet|modsecurity|owasp|proxy-ssl-verify$|middlewares"

@@ -8,7 +8,7 @@ which nothing is removed. Containers that ``compose up`` has created from the sa
 import os
 import posixpath
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,7 +16,10 @@ from typing import TYPE_CHECKING
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.dev.continuity import DEPENDENCY_DIRECTORIES
-from knarr.ctl.dev.origin import ORIGIN, Origin, directory_of, project_id
+from knarr.ctl.dev.engine import decisions
+from knarr.ctl.dev.engine.decisions import MOUNT, RUN, TRANSFER, Labels
+from knarr.ctl.dev.origin import ORIGIN, Origin, project_id
+from knarr.ctl.dev.ownership import Mark, format_apart, format_choice, format_take_over
 from knarr.ctl.dev.placement import Presence
 from knarr.ctl.dev.workloads import PROJECT
 from knarr.ctl.lib.errors import fail
@@ -40,24 +43,36 @@ from knarr.ctl.projects.watch.images import Image
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Volume
 
-MOUNT = "knarr.dev/mount"
-"""A label of anonymous volumes: ``SERVICE:PATH``."""
-
 
 class Resources:
     """What the engine has of the project of one directory and namespace. The methods raise CtlError."""
 
-    def __init__(self, client: Client, origin: Origin) -> None:
-        self.client, self._origin = client, origin
-        self.labels = {PROJECT: project_id(*origin), ORIGIN: origin.annotation()}
+    def __init__(self, client: Client, origin: Origin, arguments: Sequence[str] = ()) -> None:
+        """``arguments`` are those of the command, for the remedies that repeat it."""
+        self.client, self._origin, self._arguments = client, origin, arguments
+        self.labels = {PROJECT: project_id(*origin), ORIGIN: origin.annotation(), RUN: os.urandom(8).hex()}
+        self._transfers = self._read_transfers()
 
-    def owns(self, found: Mapping[str, str] | None) -> bool:
-        """Whether these are the labels of something that this project has created, also before it was moved."""
-        if not found or PROJECT not in found:
-            return False
-        origin = found.get(ORIGIN, "")
-        has_same_name = directory_of(origin).name == self._origin.directory.name
-        return found[PROJECT] == self.labels[PROJECT] or self._origin.was(found[PROJECT], origin, has_same_name)
+    def owns(self, found: Labels | None) -> bool:
+        """Whether these are the labels of something that this project has created or taken over."""
+        return self._mark_of(found).project == self.labels[PROJECT]
+
+    def find_marks(self) -> set[Mark]:
+        """The marks of all projects."""
+        return {*map(self._mark_of, self._all_labels())}
+
+    def find_names(self, adopted: Collection[Mark]) -> set[str]:
+        """The names of the Compose projects that it has, or would have with the ``adopted`` marks."""
+        found = (item for item in self._all_labels() if self.owns(item) or self._mark_of(item) in adopted)
+        return {item[labels.PROJECT] for item in found if labels.PROJECT in item}
+
+    def take_over(self, adopted: Collection[Mark]) -> None:
+        """Make the resources with these marks the project's."""
+        found = [item for item in self._all_labels() if self._mark_of(item) in adopted] if adopted else []
+        if keys := {decisions.transfer_key(decisions.resolve(item, self._transfers)) for item in found}:
+            transfer = self.labels | {TRANSFER: " ".join(sorted(keys)), RUN: os.urandom(8).hex()}
+            self.client.create("/volumes/create", {"Name": f"ctl-dev-transfer-{transfer[RUN]}", "Labels": transfer})
+            self._transfers = self._read_transfers()
 
     def containers(self) -> list[Container]:
         """The containers that it has created."""
@@ -88,12 +103,14 @@ class Resources:
 
     def check(self, project: Project) -> list[str]:
         """Refuse a project whose name another directory uses. Returns a note on each thing that it shares."""
-        remedy, notes = "use another namespace with -n", []
+        notes = []
         others = [item for item in containers_of(self.client, project.name) if not self.owns(item.labels)]
         for container in others:
             if not _is_composed(container, project):
-                place = container.labels.get(labels.DIRECTORY, "another directory")
-                fail(f"the container {container.name} belongs to the project {project.name} in {place}: {remedy}")
+                mark = self._mark_of(container.labels)
+                place = mark.directory if mark.origin else container.labels.get(labels.DIRECTORY, "another directory")
+                remedy = self._format_remedy(mark)
+                fail(f"the container {container.name} belongs to the project {project.name} in {place}{remedy}")
         if names := ", ".join(container.name for container in others if not container.is_one_off):
             notes.append(f"Updating the containers of 'compose up', which 'ctl dev --down' will not remove: {names}")
         existing = {item["Name"]: item["Labels"] or {} for item in self.client.list_volumes()}
@@ -101,9 +118,16 @@ class Resources:
             name = volume["name"]
             if name not in existing or volume.get("external") or self.owns(existing[name]):
                 continue
-            # A volume with an explicit name may be shared on purpose. A default name only means equal project names.
-            if ORIGIN in existing[name] and name == f"{project.name}_{key}":
-                fail(f"the volume {name} belongs to 'ctl dev' in {directory_of(existing[name][ORIGIN])}: {remedy}")
+            mark, has_default_name = self._mark_of(existing[name]), name == f"{project.name}_{key}"
+            problem = f"the volume {name} belongs to 'ctl dev' in {mark.directory}"
+            if mark.project and has_default_name:
+                fail(problem + self._format_remedy(mark))
+            # An explicit name is the same in every namespace, so the project's own copies share the volume.
+            if mark.project and mark.directory != self._origin.directory:
+                remedy = "To share it, declare it with 'external: true'. To start apart, change or omit its name"
+                if mark.has_identity(self._origin.namespace):
+                    remedy += f". To take it over, run:\n  {format_take_over(mark, self._arguments)}"
+                fail(f"{problem}. {remedy}")
             notes.append(f"Using the existing volume {name}, which 'ctl dev --down --volumes' will not delete.")
         return notes
 
@@ -126,11 +150,14 @@ class Resources:
         for network in networks:
             remove_resource(self.client, "network", network["Name"])
         for volume in volumes:
-            if with_volumes:
+            if decisions.is_deleted_by_down(volume["Labels"], with_volumes):
                 remove_resource(self.client, "volume", volume["Name"])
             else:
                 use = f" ({volume['Labels'][MOUNT]})" if MOUNT in volume["Labels"] else ""
                 report_progress(f"Volume {volume['Name']}{use} kept: 'ctl dev --down --volumes' deletes it")
+        # A transfer stays as long as anything that it may cover, such as a volume that is still in use.
+        if not any(self.owns(item) for item in self._all_labels()):
+            self._remove_transfers()
         return bool(containers or networks or volumes)
 
     def images_in_use(self) -> set[str]:
@@ -145,12 +172,36 @@ class Resources:
     def remove_old_packages(self, service: str) -> None:
         """Remove a service's volumes with the packages of earlier images."""
         for volume in self._volumes():
-            if labels.IMAGE in volume["Labels"] and volume["Labels"].get(MOUNT, "").startswith(f"{service}:"):
+            if decisions.has_only_packages(volume["Labels"], service):
                 with suppress(DaemonError):  # the current one is in use
                     self.client.delete(f"/volumes/{volume['Name']}")
 
     def _volumes(self) -> list["Volume"]:
-        return [item for item in self.client.list_volumes() if self.owns(item["Labels"])]
+        owned = [item for item in self.client.list_volumes() if self.owns(item["Labels"])]
+        return [item for item in owned if TRANSFER not in item["Labels"]]
+
+    def _all_labels(self) -> list[Labels]:
+        """The labels of the containers, networks and volumes of all projects, without transfers."""
+        found = [container.labels for container in containers_of(self.client, "")]
+        found += [item["Labels"] or {} for item in self.client.list_networks()]
+        found += [item["Labels"] or {} for item in self.client.list_volumes()]
+        return [item for item in found if PROJECT in item and TRANSFER not in item]
+
+    def _read_transfers(self) -> dict[str, Labels]:
+        return decisions.index_transfers(item["Labels"] or {} for item in self.client.list_volumes())
+
+    def _remove_transfers(self) -> None:
+        for volume in self.client.list_volumes():
+            if self.owns(volume["Labels"]) and TRANSFER in volume["Labels"]:
+                self.client.delete(f"/volumes/{volume['Name']}")
+
+    def _mark_of(self, found: Labels | None) -> Mark:
+        return decisions.mark_of(found or {}, self._transfers)
+
+    def _format_remedy(self, mark: Mark) -> str:
+        if mark.has_identity(self._origin.namespace):
+            return f".{format_choice(mark, self._origin, self._arguments)}"
+        return f": to start apart from it, in another namespace, run:\n  {format_apart(self._origin, self._arguments)}"
 
 
 def _is_composed(container: Container, project: Project) -> bool:

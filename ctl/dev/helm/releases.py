@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.control.client import Client
-from knarr.ctl.client.helm.history import Record
 from knarr.ctl.client.helm.program import Helm
 from knarr.ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, hook_events, wait_until_established
 from knarr.ctl.dev.application import Application
@@ -60,7 +59,6 @@ class _State:
     is_blocked: bool = False
     """Whether it cannot be deployed without them."""
     skipped: Collection[Key] = ()
-    record: Record | None = None
     workloads: list[Workload] = field(default_factory=list)
     hooks: list[Workload] = field(default_factory=list)
     documents: list[Data] = field(default_factory=list)
@@ -175,7 +173,7 @@ class Releases:
         request, state.is_due = replace(state.request, skipped={*state.request.skipped, *state.skipped}), False
         try:
             wait_until_established(self._client, [item for item in self._application.documents if not chart_of(item)])
-            revision = run_blocking(prepare_revision(self._client, self._objects, request, state.record))
+            revision = run_blocking(prepare_revision(self._client, self._objects, request))
             directory = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="knarr-chart-")))
             write_chart(directory, revision.record, revision.documents)
             args = deploy_arguments(directory, request.release, self._objects.project, revision.is_upgrade)
@@ -184,7 +182,7 @@ class Releases:
             return _handle_failure(state, err)
         if not state.not_before:
             report_detail(f"{'Upgrading' if revision.is_upgrade else 'Installing'} Helm release {request.release.name}")
-        state.record, state.workloads, state.hooks = revision.record, revision.workloads, revision.hooks
+        state.workloads, state.hooks = revision.workloads, revision.hooks
         self._attempt = _Attempt(state, revision, helm, time.monotonic())
         return ""
 

@@ -1,21 +1,23 @@
 """Prepares the next revision of one release, and the cluster for it."""
 
 import os
-from base64 import b64encode
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import Client
 from knarr.ctl.client.helm.history import History, Record, record_of
 from knarr.ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, Release, hook_events
 from knarr.ctl.dev.charts import require_types
-from knarr.ctl.dev.helm import ownership
+from knarr.ctl.dev.helm import decisions, generated, ownership
+from knarr.ctl.dev.helm.decisions import Action
 from knarr.ctl.dev.helm.rendered import objects_of, render
-from knarr.ctl.dev.objects import Objects, with_encoded_data
+from knarr.ctl.dev.objects import Objects
 from knarr.ctl.dev.workloads import CHART, Key, Workload, add_metadata, key_of, template_of
 from knarr.ctl.projects.compose.progress import warn
 from knarr.ctl.projects.compose.schema import Data
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 ATTEMPT = "knarr.dev/attempt"
 """An annotation of the pods of hooks, so that those of an earlier attempt are not taken for the current ones."""
@@ -49,24 +51,33 @@ class Revision(NamedTuple):
     hooks: list[Workload]
 
 
-async def prepare_revision(client: Client, objects: Objects, request: Request, earlier: Record | None) -> Revision:
-    """``earlier`` was rendered from the same chart and values. Raises CtlError and ApiError."""
+async def prepare_revision(client: Client, objects: Objects, request: Request) -> Revision:
+    """Raises CtlError and ApiError."""
     history = await _repair_history(client, objects, request)
     is_upgrade = history.deployed is not None
     record = render(request.release, is_upgrade)
-    require_types(objects_of(record), request.release)
-    if earlier and (regenerated := _regenerated_secret(earlier, record)):
-        warn(
-            f"{request.release.chart} generates a new {regenerated} at each upgrade. It is kept until the chart "
-            "changes or 'ctl dev' restarts: set its values, or read it with lookup"
-        )
-        record = earlier
-    documents = [item for item in objects_of(record) if key_of(item) not in request.skipped]
-    if not is_upgrade:
-        documents = [await _with_stored_passwords(item, objects, request.previews) for item in documents]
-    workloads, hooks = _prepare_workloads(documents, request, is_upgrade)
-    documents = await _apply_policies(objects, documents, history)
+    rendered, inputs = objects_of(record), generated.hash_inputs(record)
+    require_types(rendered, request.release)
     deployed = _without_hooks(record_of(history.deployed)) if history.deployed else {}
+    lives = {key_of(item): await objects.find(item) for item in (*deployed.values(), *rendered)}
+    is_own, random = ownership.owner_check(history, objects), set()
+    if generated.may_be_random(rendered, request.previews):
+        again = objects_of(render(request.release, is_upgrade))
+        differing = {key_of(item) for item in rendered if item not in again}
+        stored = {key: to_json(lives[key]) for key in differing if lives[key] is not None and is_own(lives[key])}
+        result = generated.keep_values(rendered, again, stored, inputs)
+        missing = {key for key in result.random if lives[key] is None and (key in deployed or not is_upgrade)}
+        await _warn_about_passwords(objects, request, result, missing, is_upgrade)
+        rendered, random = result.documents, result.random
+    documents = [item for item in rendered if key_of(item) not in request.skipped]
+    workloads, hooks = _prepare_workloads(documents, request, is_upgrade)
+    has_claims = any(map(generated.stores_data, rendered))
+    for document in documents:
+        live = lives[key_of(document)]
+        # A value that the chart reads with lookup is random only at the installation.
+        if key_of(document) in random or (live is not None and generated.INPUTS in live.metadata.annotations):
+            generated.annotate(document, inputs, has_claims)
+    documents = await _apply_policies(objects, documents, lives, is_own, deployed.keys(), is_upgrade)
     attempted: dict[Key, Data] = {}
     for failed in history.failed:
         attempted |= _attempted(record_of(failed), is_upgrade)
@@ -75,8 +86,9 @@ async def prepare_revision(client: Client, objects: Objects, request: Request, e
     documents += [item for key, item in (deployed | attempted).items() if key in request.skipped]
     if history.deployed:
         removed = deployed.keys() - {*map(key_of, documents)}
-        spared = {key for key in removed if key in request.others or key.kind in ownership.KINDS_WITH_DATA}
-        await ownership.disown(history, history.deployed, lambda key: key in spared)
+        spared = {key for key in removed if decisions.is_spared(deployed[key], lives[key], is_own(lives[key]))}
+        spared |= removed & {*request.others}
+        await ownership.disown(history, history.deployed, spared)
     else:
         await history.forget()
     return Revision(record, documents, is_upgrade, workloads, hooks)
@@ -85,7 +97,7 @@ async def prepare_revision(client: Client, objects: Objects, request: Request, e
 async def _repair_history(client: Client, objects: Objects, request: Request) -> History:
     release = request.release
     history = await History.read(client, release.namespace, release.name)
-    ownership.require_own(history, objects)
+    await ownership.require_own(history, objects)
     await objects.ensure_namespace(release.namespace)
     await history.unlock()
     await client.learn()
@@ -113,34 +125,49 @@ def _prepare_workloads(
     return [item for item in prepared if not events[item.key]], hooks
 
 
-async def _apply_policies(objects: Objects, documents: Sequence[Data], history: History) -> list[Data]:
+async def _apply_policies(
+    objects: Objects,
+    documents: Sequence[Data],
+    lives: Mapping[Key, Any],
+    is_own: Callable[[Any], bool],
+    deployed: Collection[Key],
+    is_upgrade: bool,
+) -> list[Data]:
+    """Check the owner of each document's live object, and return what helm gets."""
     result = []
     for document in documents:
-        live = await objects.find(document)
-        if live is not None and hook_events(document):
-            if document["kind"] in ownership.KINDS_WITH_DATA and hook_events(document) & (
-                INSTALL_EVENTS | UPGRADE_EVENTS
-            ):
-                continue  # helm would delete it, with its data, to create it again
-            if not history.deployed:  # helm checks the owner of all other objects
-                objects.check_owner(document, live)
-        result.append(ownership.with_policies(document, objects, live))
+        key, live = key_of(document), lives[key_of(document)]
+        action = decisions.plan_object(document, live, is_own(live), key in deployed, is_upgrade)
+        if action is Action.REFUSE:
+            objects.refuse(live, is_hook=bool(hook_events(document)))
+        elif action is Action.OMIT:
+            warn(f"the hook {key} is omitted, because it would replace an object that it did not create")
+        elif action is Action.DEPLOY:
+            await objects.check_claims(document, live)
+            result.append(ownership.with_policies(document, objects, live))
     return result
 
 
-async def _with_stored_passwords(document: Data, objects: Objects, previews: Sequence[Data]) -> Data:
-    """Keep what an unfinished installation has generated, because a database may already use it.
-
-    A value is generated if the preview has another. Certificates are renewed, because other objects have copies.
-    """
-    if document["kind"] != "Secret" or not objects.owns(live := await objects.find(document)):
-        return document
-    encoded = with_encoded_data(document)
-    preview = next((item for item in previews if key_of(item) == key_of(document)), document)
-    data, other = encoded.get("data") or {}, with_encoded_data(preview).get("data") or {}
-    generated = [name for name in data if data[name] != other.get(name) and name in live.data]
-    stored = {name: b64encode(live.data[name]).decode() for name in generated if b"-----BEGIN" not in live.data[name]}
-    return encoded | {"data": data | stored} if stored else document
+async def _warn_about_passwords(
+    objects: Objects, request: Request, result: generated.Result, missing: Collection[Key], is_upgrade: bool
+) -> None:
+    """``missing`` are the objects with random values that an earlier deployment may have had."""
+    applied = {key_of(item) for item in result.documents if _is_upgraded(item) or not is_upgrade}
+    secrets = sorted(key for key in applied - {*request.skipped} if key.kind == "Secret")
+    chart, remedy = request.release.chart, "set it in the chart's values, or read it with lookup"
+    for key in secrets:
+        if names := ", ".join(name for other, name in result.changed if other == key):
+            warn(
+                f"{key} gets a new {names}, because {chart} generates that again after an edit. A database may still "
+                f"need the old value, which 'helm get all' shows for the previous revision. To keep one, {remedy}"
+            )
+        elif key in result.kept and is_upgrade:
+            warn(f"{chart} generates a new {key} at each upgrade. 'ctl dev' keeps it, but helm would not: {remedy}")
+        elif key in missing and any(isinstance(obj, PersistentVolumeClaim) for obj in await objects.own_objects()):
+            warn(
+                f"{key} is generated again, but the project's volumes are older. If a database rejects the new "
+                "password, set the old one in the chart's values, or delete all data with 'ctl dev --down --volumes'"
+            )
 
 
 def _is_upgraded(document: Data) -> bool:
@@ -156,16 +183,3 @@ def _attempted(failed: Record, is_upgrade: bool) -> dict[Key, Data]:
     event = "pre-upgrade" if is_upgrade else "pre-install"
     hooks = [hook for hook in failed.get("hooks") or () if event in hook["events"]]
     return _without_hooks(failed) if all(hook["last_run"].get("phase") == "Succeeded" for hook in hooks) else {}
-
-
-def _regenerated_secret(earlier: Record, record: Record) -> Key | None:
-    """A Secret to which the same chart and values have given other data."""
-    old, new = (
-        {
-            key_of(item): with_encoded_data(item).get("data")
-            for item in objects_of(revision)
-            if item["kind"] == "Secret" and _is_upgraded(item)
-        }
-        for revision in (earlier, record)
-    )
-    return next((key for key in old if key in new and old[key] != new[key]), None)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from knarr.ctl.dev.claims import deletes_claims, was_created_by, with_marked_claims
+from knarr.ctl.dev.claims import deletes_claims, mark_of, was_created_by, with_marked_claims
 from knarr.ctl.dev.origin import ORIGIN
 from knarr.ctl.dev.workloads import PROJECT
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
@@ -52,3 +52,14 @@ def test_only_new_claim_templates_are_marked_as_the_projects():
     assert mark(stateful_set()) == {"name": "data"}
     assert mark(stateful_set(**other)) == other
     assert with_marked_claims({"spec": {}}, None, "shop", "/shop") == {"spec": {}}
+
+
+@pytest.mark.parametrize(
+    ("namespace", "origin", "owner"), [("n", "/old", "new"), ("other", "/old", "old"), ("n", "/remarked", "old")]
+)
+def test_a_claim_with_the_mark_of_its_template_follows_a_stateful_set_that_was_taken_over(namespace, origin, owner):
+    template = {"metadata": {"name": "data", "labels": {PROJECT: "old"}, "annotations": {ORIGIN: "/old"}}}
+    metadata = {"name": "db", "namespace": "n", "labels": {PROJECT: "new"}}
+    taken = StatefulSet(metadata=metadata, spec={"volumeClaimTemplates": [template]})
+    metadata = template["metadata"] | {"name": "data-db-0", "namespace": namespace, "annotations": {ORIGIN: origin}}
+    assert mark_of(PersistentVolumeClaim(metadata=metadata), [taken]).project == owner

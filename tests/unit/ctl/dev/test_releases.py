@@ -1,0 +1,153 @@
+"""What helm may delete or replace for ``ctl dev``."""
+
+import gzip
+import json
+import os
+from base64 import b64encode
+from pathlib import Path
+
+import pytest
+from support.memory_cluster import MemoryCluster
+
+from knarr.control.api.serialization.decode import from_json
+from knarr.ctl.client.helm.history import RELEASE_NAME, RELEASE_NAMESPACE, History, record_of
+from knarr.ctl.client.objects.charts import DELETE_POLICY, HOOK, NO_CLUSTER, Release
+from knarr.ctl.dev.helm import ownership
+from knarr.ctl.dev.helm.decisions import Action, hooks_that_ran, is_of_release, plan_object
+from knarr.ctl.dev.helm.rendered import objects_of
+from knarr.ctl.dev.helm.revision import Request, prepare_revision
+from knarr.ctl.dev.objects import RESOURCE_POLICY, Objects
+from knarr.ctl.dev.workloads import CHART, PROJECT, key_of
+from knarr.ctl.lib.errors import CtlError
+
+CLAIM, RELEASE = "PersistentVolumeClaim", {RELEASE_NAMESPACE: "n", RELEASE_NAME: "shop"}
+
+
+def manifest(kind, name, owner="", annotations=None, hook=""):
+    annotations = {CHART: "1", **(annotations or {}), **({HOOK: hook} if hook else {})}
+    metadata = {"name": name, "labels": {PROJECT: owner} if owner else {}, "annotations": annotations}
+    return {
+        "apiVersion": "v1",
+        "kind": kind,
+        "metadata": metadata | ({} if kind == "Namespace" else {"namespace": "n"}),
+    }
+
+
+def record(documents, hooks=(), phase="Succeeded"):
+    hooks = [{"kind": item["kind"], "manifest": json.dumps(item), "last_run": {"phase": phase}} for item in hooks]
+    text = "\n---\n".join(map(json.dumps, documents))
+    return {"namespace": "n", "manifest": text, "hooks": hooks, "info": {"status": "deployed"}}
+
+
+def revision(content):
+    """As helm stores it."""
+    secret = manifest("Secret", "sh.helm.release.v1.shop.v1", "p") | {"type": "helm.sh/release.v1"}
+    secret["metadata"]["labels"] |= {"owner": "helm", "name": "shop", "status": "deployed", "version": "1"}
+    secret["metadata"]["annotations"] = {}
+    return secret | {"data": {"release": b64encode(b64encode(gzip.compress(json.dumps(content).encode()))).decode()}}
+
+
+async def test_an_uninstall_gets_no_data_and_nothing_of_another_owner(monkeypatch):
+    own = [manifest("ConfigMap", "settings", "p"), manifest("ConfigMap", "by-hand", annotations=RELEASE)]
+    data = [manifest(CLAIM, "rows", "p"), manifest("Namespace", "jobs", annotations=RELEASE)]
+    data += [manifest("Secret", "password", "p", {RESOURCE_POLICY: "keep"})]
+    others = [manifest("Secret", "recreated"), manifest("Secret", "taken", "q", RELEASE)]
+    hooks = [manifest("Secret", "farewell", hook="pre-delete"), manifest("Secret", "users", hook="post-delete")]
+    stored = revision(record([*own, *data, *others], hooks, phase=""))
+    cluster, commands = MemoryCluster(stored, *own, *data, *others, manifest("Secret", "users")), []
+    monkeypatch.setattr(ownership, "run_helm", lambda args, kubeconfig: commands.append(args[0]))
+    await ownership.uninstall(cluster, Objects(cluster, "p"), Path(), [from_json(stored)])
+    left = objects_of(record_of((await History.read(cluster, "n", "shop")).deployed))
+    assert [key_of(item).name for item in left] == ["settings", "by-hand", "farewell"] and commands == ["uninstall"]
+
+
+@pytest.mark.parametrize(("releases", "left"), [([("n", "shop")], {"current", "generated"}), ([], set())])
+async def test_pruning_deletes_no_data_and_nothing_of_another_owner(releases, left):
+    stored = revision(record([current := manifest("ConfigMap", "current", "p")]))
+    kept = [manifest(CLAIM, "rows", "p"), manifest("Secret", "password", "p", {RESOURCE_POLICY: "keep"})]
+    kept += [manifest("Secret", "theirs", "q"), manifest("Secret", "users"), manifest("Secret", "defined", "p")]
+    removed = [manifest("ConfigMap", "old", "p"), manifest("Pod", "old-hook", "p", hook="pre-install")]
+    cluster = MemoryCluster(stored, current, *kept, *removed, manifest("Secret", "generated", "p", hook="pre-install"))
+    await ownership.prune(cluster, Objects(cluster, "p"), releases, {key_of(kept[-1])})
+    assert cluster.names() - {stored["metadata"]["name"]} == {key_of(item).name for item in kept} | left
+
+
+@pytest.mark.parametrize(
+    ("kind", "hook", "owner", "on_install", "on_upgrade"),
+    [
+        ("Secret", "pre-install", "p", "DEPLOY", "DEPLOY"),
+        ("Secret", "pre-install", "", "REFUSE", "USE_EXISTING"),
+        ("Secret", "post-install", "q", "REFUSE", "USE_EXISTING"),
+        ("ConfigMap", "post-upgrade", "", "OMIT", "REFUSE"),
+        *(("Secret", hook, "", "OMIT", "OMIT") for hook in ("pre-delete", "post-delete", "pre-rollback", "test")),
+        *((CLAIM, hook, "p", "USE_EXISTING", "USE_EXISTING") for hook in ("pre-install,pre-upgrade", "pre-delete")),
+        (CLAIM, "pre-install", "q", "REFUSE", "REFUSE"),
+        ("Namespace", "pre-install", "", "USE_EXISTING", "USE_EXISTING"),
+        (CLAIM, "", "q", "REFUSE", "REFUSE"),
+        ("Secret", "", "", "DEPLOY", "REFUSE"),  # helm refuses it only if it is new in the release
+        ("Namespace", "", "", "DEPLOY", "DEPLOY"),
+    ],
+)
+def test_helm_gets_no_object_that_would_replace_one_of_another_owner(kind, hook, owner, on_install, on_upgrade):
+    document, live = manifest(kind, "a", hook=hook), from_json(manifest(kind, "a", owner))
+    is_own = is_of_release(live, "p", ("n", "shop"), ())
+    actions = [plan_object(document, live, is_own, is_upgrade, is_upgrade) for is_upgrade in (False, True)]
+    assert actions == [Action[on_install], Action[on_upgrade]]
+    assert plan_object(document, None, True, False, False) is Action.DEPLOY
+
+
+@pytest.mark.parametrize(("phase", "is_hook", "is_own"), [("Succeeded", 1, 1), ("Succeeded", 0, 0), ("Failed", 1, 0)])
+def test_an_unlabeled_hook_is_of_the_release_only_if_that_has_created_it(phase, is_hook, is_own):
+    hooks = hooks_that_ran(record([], [manifest("Secret", "a", hook="pre-upgrade")], phase))
+    live = from_json(manifest("Secret", "a", hook="pre-upgrade" * is_hook))
+    assert is_of_release(live, "p", ("n", "shop"), hooks) == is_own
+
+
+@pytest.mark.parametrize(
+    ("hook", "policy"), [("pre-install", "hook-failed,before-hook-creation"), ("test", "hook-failed")]
+)
+def test_only_a_hook_whose_owner_is_checked_gets_a_wider_delete_policy(hook, policy):
+    document = manifest("Pod", "a", annotations={DELETE_POLICY: "hook-failed"}, hook=hook)
+    annotations = ownership.with_policies(document, Objects(MemoryCluster(), "p"), None)["metadata"]["annotations"]
+    assert annotations[DELETE_POLICY] == policy
+
+
+def test_helm_is_told_to_keep_a_claim():
+    claim = ownership.with_policies(manifest(CLAIM, "rows"), Objects(MemoryCluster(), "p"), None)
+    assert claim["metadata"]["annotations"][RESOURCE_POLICY] == "keep"
+
+
+async def prepare(monkeypatch, cluster, render):
+    """The next revision of a chart whose objects ``render`` returns."""
+
+    def rendered(release, is_upgrade):
+        hooks = [item for item in render() if HOOK in item["metadata"]["annotations"]]
+        return record([item for item in render() if HOOK not in item["metadata"]["annotations"]], hooks) | {"chart": {}}
+
+    monkeypatch.setattr("knarr.ctl.dev.helm.revision.render", rendered)
+    request = Request(Release(NO_CLUSTER, "n", "shop", chart="chart"), "1", render(), (), (), lambda documents: [])
+    return (await prepare_revision(cluster, Objects(cluster, "p"), request)).documents
+
+
+async def test_an_upgrade_deletes_no_claim_that_the_chart_has_dropped(monkeypatch):
+    old = [manifest(CLAIM, "rows", "p"), manifest("ConfigMap", "old", "p")]
+    await prepare(monkeypatch, cluster := MemoryCluster(revision(record(old)), *old), list)
+    assert objects_of(record_of((await History.read(cluster, "n", "shop")).deployed)) == old[1:]
+
+
+async def test_a_hook_with_the_name_of_the_users_object_is_refused_or_omitted(monkeypatch):
+    cluster = MemoryCluster(manifest("Secret", "db"))
+    assert not await prepare(monkeypatch, cluster, lambda: [manifest("Secret", "db", hook="test")])
+    with pytest.raises(CtlError, match=r"secret/db already exists, .* The chart's hook would delete it"):
+        await prepare(monkeypatch, cluster, lambda: [manifest("Secret", "db", hook="pre-install")])
+
+
+async def test_a_password_is_kept_with_the_claims_and_a_new_one_is_reported(monkeypatch, capsys):
+    def render():
+        return [manifest("Secret", "db") | {"stringData": {"word": os.urandom(8).hex()}}, manifest(CLAIM, "rows")]
+
+    secret, claim = await prepare(monkeypatch, MemoryCluster(), render)
+    assert secret["metadata"]["annotations"][RESOURCE_POLICY] == "keep" and "Warning" not in capsys.readouterr().err
+    assert (await prepare(monkeypatch, MemoryCluster(secret, claim), render))[0]["data"] == secret["data"]
+    await prepare(monkeypatch, MemoryCluster(claim), render)
+    assert "secret/db is generated again" in capsys.readouterr().err
