@@ -33,6 +33,8 @@ class Scenario:
     remedy: str = ""
     check: str = "true"
     where: str = ""
+    outlives_terminal: bool = True
+    """Whether it does so at every step, so that one run with a hangup at each of them is enough."""
 
 
 SCENARIOS = {
@@ -102,6 +104,7 @@ SCENARIOS = {
         HEALTHY,
         HEALTHY,
         remedy="ctl up; ctl token create --control-plane",
+        outlives_terminal=False,
     ),
     "recover": Scenario(
         "recover",
@@ -142,7 +145,7 @@ def interrupt_steps(sh: Shell, scenario: Scenario, signal: str, steps: Iterable[
         states, is_warned = observe(sh, scenario.where)
         print(signal, step, result["step"], result["code"], states, is_warned)
         assert "Traceback" not in str(result["output"]), result["output"]
-        if signal == "SIGHUP" or not result["step"]:
+        if (signal == "SIGHUP" and scenario.outlives_terminal) or not result["step"]:
             assert (result["code"], states, is_warned) == (0, scenario.after, False), result
         assert is_warned or states in (scenario.before, scenario.after), result
         is_done = states == scenario.after and sh(f"if ({scenario.check}) >&2; then echo done; fi")
@@ -163,7 +166,8 @@ def interrupt_steps(sh: Shell, scenario: Scenario, signal: str, steps: Iterable[
     indirect=["sh"],
 )
 def test_every_step_can_be_interrupted(sh: Shell, name: str, signal: str) -> None:
-    interrupt_steps(sh, SCENARIOS[name], signal, [0] if signal == "SIGHUP" else itertools.count())
+    is_one_run = signal == "SIGHUP" and SCENARIOS[name].outlives_terminal
+    interrupt_steps(sh, SCENARIOS[name], signal, [0] if is_one_run else itertools.count())
 
 
 @pytest.mark.long

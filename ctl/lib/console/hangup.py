@@ -4,12 +4,13 @@
 | --- | --- |
 | SIGHUP | none: the command continues |
 | a write to stdout or stderr fails | the rest of that output is discarded |
-| the first SIGTERM | SystemExit, so that the command undoes what it can, as after Ctrl-C |
+| the first SIGTERM | the command is canceled and undoes what it can, as after Ctrl-C |
 | another SIGTERM | none: timeout(1) sends two, and the second would interrupt the cleanup |
 """
 
 import asyncio
 import os
+import re
 import signal
 import sys
 from collections.abc import Callable, Iterator
@@ -40,7 +41,10 @@ def survive_hangup() -> Iterator[None]:
             stack.enter_context(redirect_stdout(cast(TextIO, _OptionalOutput(sys.stdout))))
         if sys.stderr is not None:
             stack.enter_context(redirect_stderr(cast(TextIO, _OptionalOutput(sys.stderr))))
-        yield
+        try:
+            yield
+        except asyncio.CancelledError:  # by SIGTERM; asyncio.run turns that of Ctrl-C into KeyboardInterrupt
+            raise SystemExit(TERMINATED) from None
 
 
 def _note_hangup(*_: object) -> None:
@@ -54,7 +58,18 @@ def _terminate(*_: object) -> None:
         loop = asyncio.get_running_loop()
     except RuntimeError:
         raise SystemExit(TERMINATED) from None
-    loop.call_soon_threadsafe(sys.exit, TERMINATED)  # between the steps of its tasks, which are then canceled
+    loop.call_soon_threadsafe(_cancel_main_task)
+
+
+def _cancel_main_task() -> None:
+    """Cancel the loop's first task, as ``asyncio.run`` does after Ctrl-C.
+
+    An exception would make it cancel all tasks, including those that the cleanup of others waits for.
+    """
+    numbered = [task for task in asyncio.all_tasks() if re.fullmatch(r"Task-\d+", task.get_name())]
+    if not numbered:
+        raise SystemExit(TERMINATED)
+    min(numbered, key=lambda task: int(task.get_name().removeprefix("Task-"))).cancel()
 
 
 class _OptionalOutput:

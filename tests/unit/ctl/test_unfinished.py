@@ -73,12 +73,14 @@ import asyncio, os, pty, signal, subprocess, sys
 from knarr.ctl.lib.console.hangup import has_hung_up, survive_hangup
 
 async def wait():
+    cleanup = asyncio.create_task((is_canceled := asyncio.Event()).wait())
     try:
         signal.raise_signal(signal.SIGTERM)
         await asyncio.Event().wait()
     finally:
         signal.raise_signal(signal.SIGTERM)
-        await asyncio.sleep(0)
+        is_canceled.set()
+        await cleanup
         print("undone")
 
 for number in (signal.SIGHUP, signal.SIGTERM):
