@@ -316,10 +316,10 @@ class Lab:
 
     def _boot(self, state: State, name: str) -> None:
         machine = boot(name, _address(state, name), self.directory / name)
-        state.processes[name] = [machine.process.pid, machine.process.started_ticks]
         if machine.layout.run.exists():  # a machine loses its sockets and pid files when it boots
             remove_tree(machine.layout.run)
         switch.plug(self._machine(state, SWITCH), machine)
+        state.processes[name] = [machine.process.pid, machine.process.started_ticks]  # only a complete one counts as on
 
     def _start_switch(self, state: State) -> None:
         """Start the switch, and connect the running machines and the host."""
