@@ -28,6 +28,7 @@ class Server:
         self.lease = rpc_pb2_grpc.LeaseStub(channel)
         self.watch = rpc_pb2_grpc.WatchStub(channel)
         self.maintenance = rpc_pb2_grpc.MaintenanceStub(channel)
+        self.cluster = rpc_pb2_grpc.ClusterStub(channel)
         self.tokens: dict[str, str] = {}
 
     def call(self, method: Callable[..., Any], request: Any, user: str = "") -> Any:
@@ -146,6 +147,10 @@ def test_every_response_matches_etcd(ours: Server, newest_etcd: Any, seed: int) 
             assert responses[0] == responses[1], f"seed {seed}, step {number}: {username}: {kind} {request}"
 
 
+def first_of(stream: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda request, **options: next(stream(request, **options))
+
+
 @pytest.mark.quick
 def test_each_call_needs_its_permission(ours: Server) -> None:
     enable(ours)
@@ -157,6 +162,7 @@ def test_each_call_needs_its_permission(ours: Server) -> None:
         ours.call(ours.auth.RoleAdd, pb.AuthRoleAddRequest(name=role), "root")
         ours.call(ours.auth.RoleGrantPermission, permission, "root")
         ours.call(ours.auth.UserGrantRole, pb.AuthUserGrantRoleRequest(user=user, role=role), "root")
+        assert ours.log_in(user, "wrong") != "in"
         assert ours.log_in(user, "secret") == "in"
     ours.call(
         ours.kv.Put,
@@ -202,6 +208,15 @@ def test_each_call_needs_its_permission(ours: Server) -> None:
         ("ann", ours.auth.RoleGet, pb.AuthRoleGetRequest(role="r"), None),
         ("ann", ours.auth.RoleGet, pb.AuthRoleGetRequest(role="w"), denied),
         ("ann", ours.auth.AuthDisable, pb.AuthDisableRequest(), denied),
+        ("ann", ours.auth.UserList, pb.AuthUserListRequest(), denied),
+        ("ann", ours.auth.RoleList, pb.AuthRoleListRequest(), denied),
+        ("ann", ours.auth.UserGrantRole, pb.AuthUserGrantRoleRequest(user="ann", role="root"), denied),
+        ("", ours.cluster.MemberList, pb.MemberListRequest(), nobody),
+        ("ann", ours.cluster.MemberRemove, pb.MemberRemoveRequest(ID=1), denied),
+        ("ann", ours.maintenance.MoveLeader, pb.MoveLeaderRequest(targetID=1), denied),
+        ("ann", first_of(ours.maintenance.Snapshot), pb.SnapshotRequest(), denied),
+        ("ben", first_of(ours.kv.RangeStream), pb.RangeRequest(key=b"a"), denied),
+        ("ben", first_of(ours.lease.LeaseKeepAlive), iter([pb.LeaseKeepAliveRequest(ID=7)]), denied),
     ]
     for user, method, request, refusal in cases:
         outcome = ours.call(method, request, user)

@@ -1,5 +1,7 @@
 """The permission that each request of the store needs. Source: etcd's server/etcdserver/apply/auth.go."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from knarr.protos.etcd import rpc_pb2 as pb
@@ -9,9 +11,10 @@ from knarr.raftstore.auth.guard import Guard
 from knarr.raftstore.auth.tokens import SimpleTokens
 from knarr.raftstore.client import compare_version, op_delete, op_put, op_range
 from knarr.raftstore.command import Kind
-from knarr.raftstore.errors import EtcdError, RoleExists, UserExists
+from knarr.raftstore.errors import EtcdError, RoleExists, Unauthenticated, UserExists
 from knarr.raftstore.identity import ANONYMOUS, CLUSTER, Identity
 from knarr.raftstore.mvcc.backend import Backend
+from knarr.raftstore.server.identity import identify
 from knarr.raftstore.state_machine import StateMachine
 
 ACCESS = {"reader": Permission.READ, "writer": Permission.WRITE, "both": Permission.READWRITE}
@@ -144,3 +147,17 @@ def test_tokens_end_with_their_password_their_user_or_authentication(state, toke
     issued = {name: tokens.register(name, name, 1) for name in ("reader", "both")}
     AuthCommands(state.auth, tokens, lambda: 2).handlers()[kind](request_, None)
     assert [name for name, token in issued.items() if tokens.authenticate_token(token, 1)] == valid
+
+
+def test_a_certificate_identifies_a_client_only_if_that_is_enabled_and_it_sends_no_token(state, tokens):
+    def user_of(client_cert_auth, **metadata):
+        member = SimpleNamespace(
+            state_machine=state, tokens=tokens, config=SimpleNamespace(client_cert_auth=client_cert_auth)
+        )
+        call = SimpleNamespace(invocation_metadata=metadata.items, auth_context=lambda: {"x509_common_name": [b"root"]})
+        return identify(member, call).user
+
+    assert [user_of(True), user_of(False)] == ["root", ""]
+    assert user_of(True, token=tokens.register("reader", "x", 1)) == "reader"
+    with pytest.raises(Unauthenticated):
+        user_of(True, token="guessed")

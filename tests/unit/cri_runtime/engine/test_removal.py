@@ -4,6 +4,7 @@ Source: Docker's references of these commands.
 """
 
 import json
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -22,6 +23,8 @@ from knarr.cri_runtime.engine.model import settings
 from knarr.cri_runtime.engine.model.docker_types import Config
 from knarr.cri_runtime.engine.model.mounts import requested_mounts
 from knarr.cri_runtime.engine.model.record import Attempt, Container, Mount, State
+from knarr.cri_runtime.engine.model.request_types import NetworkCreate
+from knarr.cri_runtime.engine.networks.definition import from_request
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.cri_runtime.engine.volumes import ANONYMOUS, Volume
 from knarr.cri_runtime.pod.extensions import CONTAINER
@@ -317,3 +320,16 @@ async def test_a_build_cache_prune_that_selects_nothing_does_not_send_the_reques
     node.engine.images.ListBuildCache.return_value = pb.ListBuildCacheResponse()
     assert await node.send("POST /build/prune") == 200
     assert not node.engine.images.Prune.called
+
+
+async def test_only_an_unused_network_that_a_user_has_created_is_removed(node):
+    networks = node.engine.networks
+    catalog, networks.catalog._erase = networks.catalog, AsyncMock()
+    for name, labels in (("used", {}), ("unused", {}), ("labeled", {"keep": ""})):
+        catalog._by_name[name] = from_request(decode({"Name": name, "Labels": labels}, NetworkCreate), f"id-{name}", S)
+    networks._members["id-web"] = SimpleNamespace(networks=[catalog.get("used")])
+    networks.members = lambda network: []
+    before = {network.name for network in catalog.all()}
+    assert [await node.send(f"DELETE /networks/{name}") for name in ("used", "bridge")] == [403, 403]
+    await node.send("POST /networks/prune", **{"label!": ["keep"]})
+    assert before - {network.name for network in catalog.all()} == {"unused"}

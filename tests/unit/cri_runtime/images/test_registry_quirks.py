@@ -1,7 +1,4 @@
-"""Quirks of real registries and their front ends: each test imitates the behavior of a well-known server.
-
-Needs root: layers are unpacked.
-"""
+"""Quirks of real registries and their front ends: each test imitates the behavior of a well-known server."""
 
 import asyncio
 import gzip
@@ -27,7 +24,6 @@ from knarr.cri_runtime.images.transfer.progress import Progress
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 
-pytestmark = pytest.mark.root
 Make = Callable[..., Any]
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

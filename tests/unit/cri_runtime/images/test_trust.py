@@ -1,7 +1,4 @@
-"""How registries are found and trusted: TLS with any kind of certificate, ``certs.d`` directories, mirrors.
-
-Needs root where an image is pulled.
-"""
+"""How registries are found and trusted: TLS with any kind of certificate, ``certs.d`` directories, mirrors."""
 
 import base64
 import ssl
@@ -55,7 +52,6 @@ def registries(tmp_path: Path, text: str) -> Registries:
     return Registries(load_registries(tmp_path / "registries.toml").tables, (tmp_path / "certs.d",))
 
 
-@pytest.mark.root
 async def test_an_insecure_registry_works_with_or_without_tls(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any, certificate: Path
 ) -> None:
@@ -74,7 +70,6 @@ async def test_an_insecure_registry_works_with_or_without_tls(
             assert session.schemes == {tls: "https", none: "http"}
 
 
-@pytest.mark.root
 async def test_a_certificate_that_is_not_trusted_is_reported_with_its_remedy(
     tmp_path: Path, faulty: Any, certificate: Path
 ) -> None:
@@ -88,7 +83,6 @@ async def test_a_certificate_that_is_not_trusted_is_reported_with_its_remedy(
                 pass
 
 
-@pytest.mark.root
 @pytest.mark.parametrize("place", ["system.pem", "docker/certs.d/{}/ca.crt", "containers/certs.d/{}/ca.crt"])
 async def test_a_new_ca_is_trusted_without_a_restart(
     tmp_path: Path, faulty: Any, certificate: Path, monkeypatch: pytest.MonkeyPatch, place: str
@@ -113,7 +107,6 @@ async def test_a_new_ca_is_trusted_without_a_restart(
         assert await ping() == 200
 
 
-@pytest.mark.root
 async def test_a_registry_without_tls_is_reported_with_its_remedy(tmp_path: Path, faulty: Any) -> None:
     async with faulty(tmp_path / "a", plain) as address, Session() as session:
         hosts = registries(tmp_path, f'["x.test"]\nmirrors = ["https://{address}"]')
@@ -123,7 +116,6 @@ async def test_a_registry_without_tls_is_reported_with_its_remedy(tmp_path: Path
                 pass
 
 
-@pytest.mark.root
 @pytest.mark.parametrize("layout", ["docker", "containerd", "file"])
 async def test_a_registry_that_requires_client_certificates(
     layout: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any, certificate: Path
@@ -219,7 +211,6 @@ def basic(user: str, password: str) -> str:
     return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 
 
-@pytest.mark.root
 @pytest.mark.parametrize("prefix", ["/v2/hub", "/hub", "/api/docker/hub"])
 async def test_a_mirror_with_a_path_and_a_login(
     prefix: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any

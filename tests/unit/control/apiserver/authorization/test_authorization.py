@@ -258,6 +258,20 @@ PACKED = {
 }
 SELECTION = {"namespace": "a", "wanted": [{"type": "secrets", "names": ["s"]}]}
 MANIFEST = {"namespace": "a", "manifests": [json.dumps({"apiVersion": "v1", "kind": "Secret", "metadata": NAMED})]}
+PERMISSIONS = {
+    **{
+        name: f'{name.lower()} resource "secrets"'
+        for name in ("Get", "List", "Watch", "Create", "Update", "Patch", "Delete")
+    },
+    **{name: f'create resource "pods/{name.lower()}"' for name in ("Exec", "Attach", "PortForward")},
+    "DeleteCollection": 'deletecollection resource "secrets"',
+    "Remove": 'delete resource "secrets"',
+    "Bind": 'create resource "pods/binding"',
+    "Evict": 'create resource "pods/eviction"',
+    "Log": 'get resource "pods/log"',
+    "CreateToken": 'create resource "serviceaccounts/token"',
+}
+"""What a call needs if Kubernetes' HTTP API has the same request."""
 CALLS: dict[str, dict[str, Any]] = {
     **{name: {"type": SECRETS, **NAMED} for name in ("Get", "Patch", "Delete")},
     **{name: {"type": SECRETS} for name in ("List", "Watch", "DeleteCollection")},
@@ -288,6 +302,7 @@ async def test_each_grpc_call_denies_a_user_without_a_role(store: Any, authority
                         responses[method.name] = str(await call.read())
                     except grpc.aio.AioRpcError as err:
                         responses[method.name] = err.details()
-        assert {name: text for name, text in responses.items() if 'User "nobody" cannot' not in text} == {}
+        denials = {name: f'User "nobody" cannot {PERMISSIONS.get(name, "")}' for name in responses}
+        assert {name: text for name, text in responses.items() if denials[name] not in text} == {}
     finally:
         await server.stop()

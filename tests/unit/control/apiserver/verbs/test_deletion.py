@@ -201,3 +201,34 @@ async def test_eviction_of_an_unready_pod_follows_the_unhealthy_pod_policy(
     await client.update_status(created)
     with contextlib.nullcontext() if goes else pytest.raises(errors.TooManyRequests):
         await client.evict("default", "web")
+
+
+async def test_deleting_a_collection_removes_only_what_its_namespace_and_selectors_match(client: Client) -> None:
+    for name, namespace, app in (
+        ("a", "default", "x"),
+        ("b", "default", "x"),
+        ("c", "default", "y"),
+        ("d", "kube-public", "x"),
+    ):
+        await client.create(core.Secret(metadata={"name": name, "namespace": namespace, "labels": {"app": app}}))
+    await client.delete_collection(core.Secret, "default", "app=x", "metadata.name!=b")
+    assert [secret.metadata.name for secret in (await client.list(core.Secret)).items] == ["b", "c", "d"]
+
+
+@pytest.mark.parametrize(
+    ("before", "propagation", "after"),
+    [
+        ([], "Orphan", ["orphan"]),
+        ([], "Foreground", ["foregroundDeletion"]),
+        ([], "OrphanByDefault", ["orphan"]),
+        (["orphan"], "", ["orphan"]),
+        (["orphan", "example.com/hold"], "Background", ["example.com/hold"]),
+        (["foregroundDeletion"], "Orphan", ["orphan"]),
+        (["foregroundDeletion"], "OrphanByDefault", ["foregroundDeletion"]),
+    ],
+)
+def test_the_propagation_policy_of_a_request_replaces_only_the_collectors_finalizers(
+    before: list[str], propagation: str, after: list[str]
+) -> None:
+    plan = plan_deletion(by_name("secrets"), core.Secret(metadata={"finalizers": before}), None, propagation, 0)
+    assert (plan.removed, plan.marked.metadata.finalizers) == (False, after)
