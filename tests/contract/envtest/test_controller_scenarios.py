@@ -27,6 +27,7 @@ SCENARIOS = [
 SLOW = (jobs.job_replaces_a_deleted_pod, placement.pod_of_a_missing_node_fails)
 """These wait for long timers of Kubernetes."""
 REGRESSIONS = (
+    workloads.deployment_grows_with_a_bad_template,
     workloads.deployment_is_edited_while_paused,
     workloads.statefulset_counts_a_terminating_pod,
     placement.taint_evicts_pods,

@@ -56,6 +56,15 @@ def deployment_is_scaled_during_a_rollout(cluster: Cluster) -> Iterator[Step]:
     yield Step("stopped")
 
 
+def deployment_grows_with_a_bad_template(cluster: Cluster) -> Iterator[Step]:
+    cluster.create(DEPLOYMENT, workload())
+    yield Step("created", v1=1)
+    cluster.patch(DEPLOYMENT, {"replicas": 3, **template("broken")})
+    yield Step("stuck", v1=3, broken=1)
+    cluster.patch(DEPLOYMENT, {"replicas": 8, "paused": True})
+    yield Step("rounded", v1=8, broken=2)
+
+
 def deployment_misses_its_deadline(cluster: Cluster) -> Iterator[Step]:
     cluster.create(DEPLOYMENT, workload(progressDeadlineSeconds=1, **template("broken")))
     yield Step("late", lambda: has_reason(cluster, DEPLOYMENT, "Progressing", "ProgressDeadlineExceeded"), broken=1)
