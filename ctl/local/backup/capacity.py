@@ -48,7 +48,7 @@ def measure_room(directory: Path) -> Room:
     with probe.open("w+b", buffering=0) as file:
         file.write(b"probe")
         fcntl.lockf(file, fcntl.LOCK_EX)
-        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ).close()
+        mmap.mmap(file.fileno(), 0).close()
         file_bytes_max = _largest_offset(file.fileno())
     probe.rename(directory / ("p" * NAME_LENGTH)).unlink()
     limit_bytes, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -74,11 +74,10 @@ def _largest_offset(fd: int) -> int:
 
 
 def keeps_modes(directory: Path) -> bool:
-    """Whether files in the empty ``directory`` can be made private, which they cannot on FAT. Raises OSError."""
+    """Whether files in the empty ``directory`` can be made private, which FAT silently ignores. Raises OSError."""
     probe = directory / "probe"
     probe.touch()
-    with suppress(OSError):
-        probe.chmod(0o600)
+    probe.chmod(0o600)
     mode = stat.S_IMODE(probe.stat().st_mode)
     probe.unlink()
     return mode == 0o600

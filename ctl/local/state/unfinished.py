@@ -140,7 +140,7 @@ def warnings(directory: Path) -> list[str]:
 def _create(record: Path, stack: ExitStack) -> None:
     """Create a record that is locked until ``stack`` is closed. It gets its name only then. Raises OSError."""
     make_directory(record.parent, 0o755)
-    draft = record.with_suffix(".new")
+    draft = record.with_name("draft")  # the same for all, so that the next command removes an abandoned one
     file = stack.enter_context(draft.open("wb"))
     fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     draft.rename(record)
