@@ -119,8 +119,9 @@ def join(
     if bundle is not None:
         settings = controlplane.settings_of(settings, bundle)
     joining = LocalCluster(layout, settings)
+    operation = unfinished.REJOIN if before else unfinished.JOIN
     supervisor_client.interrupt(layout)
-    with firewall_warnings(layout), exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.JOIN):
+    with firewall_warnings(layout), exclusive(layout), unfinished.recorded(layout.state_dir, operation):
         _check_name_is_free(cluster, settings)
         if before:
             _reset_membership(layout)

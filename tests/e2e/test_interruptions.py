@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from signal import Signals
 
 import pytest
 from support.host_shell import Shell, host_shell
@@ -144,7 +145,7 @@ def interrupt_steps(sh: Shell, scenario: Scenario, signal: str, steps: Iterable[
         result = interrupt(sh, signal, step, scenario.words, scenario.where)
         states, is_warned = observe(sh, scenario.where)
         print(signal, step, result["step"], result["code"], states, is_warned)
-        assert "Traceback" not in str(result["output"]), result["output"]
+        assert result["code"] in (0, 143, -Signals[signal]), result["output"]
         if (signal == "SIGHUP" and scenario.outlives_terminal) or not result["step"]:
             assert (result["code"], states, is_warned) == (0, scenario.after, False), result
         assert is_warned or states in (scenario.before, scenario.after), result

@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.printing.formatting import human_size
 from knarr.ctl.local.state.errors import LocalClusterError
 
@@ -55,10 +54,9 @@ def measure_room(directory: Path) -> Room:
     if limit_bytes != resource.RLIM_INFINITY:
         file_bytes_max = min(file_bytes_max, limit_bytes)
     usage = os.statvfs(directory)
-    free_blocks = usage.f_bavail if rootless_user() else usage.f_bfree  # root may use the reserved ones
     return Room(
         block_bytes=min(usage.f_frsize, 32 << 10) or 1,  # network file systems report their transfer size
-        free_bytes=free_blocks * usage.f_frsize if usage.f_blocks else None,
+        free_bytes=usage.f_bavail * usage.f_frsize if usage.f_blocks else None,
         free_files=usage.f_favail if usage.f_files else None,
         file_bytes_max=file_bytes_max,
     )

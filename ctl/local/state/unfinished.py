@@ -22,6 +22,7 @@ from pathlib import Path
 
 from knarr.ctl.lib.console.hangup import has_hung_up
 from knarr.ctl.lib.defaults import UNFINISHED
+from knarr.ctl.local.state.layout import Layout
 from knarr.storage.files import make_directory, sync_directory
 
 
@@ -36,6 +37,8 @@ class Operation:
     """What an interruption may have left, and the remedy."""
     settled_by: tuple[str, ...]
     """The names of the other operations after which nothing of an interruption is left."""
+    advice_without_cluster: str = ""
+    """Replaces ``advice`` if the state directory has no settings, where 'ctl up' would create a new cluster."""
 
 
 UP = Operation("up", "ctl up", "components may be missing: run it again, or run 'ctl down'", ("down",))
@@ -58,13 +61,20 @@ JOIN = Operation(
     "join",
     "ctl join",
     "this host may have partly joined: run 'ctl up'; if that fails, repeat the join with --again",
+    ("up", "down", "rejoin"),
+    "this host has not joined: run it again",
+)
+REJOIN = Operation(
+    "rejoin",
+    "ctl join --again",
+    "this host may have partly joined: run it again; if that finds its node in the cluster, run 'ctl up'",
     ("up",),
 )
 LEAVE = Operation(
     "leave",
     "ctl leave",
     "this host may have partly left: run it again; if that fails, run 'ctl down --purge'",
-    ("up", "join"),
+    ("up", "join", "rejoin"),
 )
 RECOVER = Operation("recover", "ctl recover", "the cluster may be stopped: run it again", ("up", "new-keys"))
 NEW_KEYS = Operation("new-keys", "ctl recover --new-keys", "the old keys may still be valid: run it again", ())
@@ -78,7 +88,10 @@ LAB_UP = Operation(
     "lab-up", "ctl lab up", "machines may be missing: run it again, or run 'ctl lab down'", ("lab-down",)
 )
 LAB_DOWN = Operation("lab-down", "ctl lab down", "the lab may be partly removed: run it again", ())
-OPERATIONS = (UP, DOWN, PURGE, BACKUP, RESTORE, UPGRADE, JOIN, LEAVE, RECOVER, NEW_KEYS, PEERS, LAB_UP, LAB_DOWN)
+OPERATIONS = (
+    *(UP, DOWN, PURGE, BACKUP, RESTORE, UPGRADE),
+    *(JOIN, REJOIN, LEAVE, RECOVER, NEW_KEYS, PEERS, LAB_UP, LAB_DOWN),
+)
 
 
 @dataclass
@@ -131,10 +144,13 @@ def interrupted(directory: Path) -> list[Operation]:
 
 def warnings(directory: Path) -> list[str]:
     """A line for each interrupted operation."""
-    return [
-        f"warning: '{operation.command}' was interrupted in {directory}, so {operation.advice}"
-        for operation in interrupted(directory)
-    ]
+    lines = []
+    for operation in interrupted(directory):
+        advice = operation.advice
+        if operation.advice_without_cluster and not Layout(directory).settings.exists():
+            advice = operation.advice_without_cluster
+        lines.append(f"warning: '{operation.command}' was interrupted in {directory}, so {advice}")
+    return lines
 
 
 def _create(record: Path, stack: ExitStack) -> None:

@@ -68,6 +68,13 @@ def test_later_commands_warn(tmp_path: Path, capsys: pytest.CaptureFixture[str],
     assert ("'ctl backup create --full' was interrupted" in capsys.readouterr().err) == is_warned
 
 
+def test_a_host_that_has_not_joined_is_not_told_to_start_a_cluster(tmp_path: Path) -> None:
+    interrupt(tmp_path, unfinished.JOIN)
+    assert "ctl up" not in unfinished.warnings(tmp_path)[0]
+    (tmp_path / "up.json").touch()
+    assert "run 'ctl up'" in unfinished.warnings(tmp_path)[0]
+
+
 COMMAND = """
 import asyncio, os, pty, signal, subprocess, sys
 from knarr.ctl.lib.console.hangup import has_hung_up, survive_hangup
