@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import TypeVar
 
 import pytest
-from knarr.installation.shadowing import NAMES
 from support import preloaded
 
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.lab import cluster as lab
+from knarr.installation.aliases import PACKAGES
 
 T = TypeVar("T")
 IMAGE = "python:host"
@@ -78,7 +78,7 @@ def cluster(
     if os.geteuid() != 0:
         pytest.skip("needs root")
     project = tmp_path_factory.mktemp("project")
-    for name in NAMES:  # a user's own packages, which must not shadow knarr's
+    for name in ("knarr", *PACKAGES):  # a user's own packages, which must not shadow knarr's
         (project / name).mkdir()
         (project / name / "__init__.py").write_text("raise SystemExit('this is the package of the user')\n")
     instance = Cluster(getattr(request.module, "NODES", 1), hasattr(request.module, "REST"))

@@ -5,11 +5,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from knarr.installation.shadowing import NAMES
+from knarr.installation.aliases import PACKAGES
 
 
 def test_a_build_works_in_a_directory_with_shadowing_packages(node: Any, tmp_path: Path) -> None:
-    for name in NAMES:
+    for name in ("knarr", *PACKAGES):
         (tmp_path / name).mkdir()
         (tmp_path / name / "__init__.py").write_text("raise SystemExit('this is the package of the user')\n")
     (tmp_path / "Dockerfile").write_text("FROM busybox\nCOPY protos /app\nRUN busybox ls /app\n")

@@ -21,7 +21,7 @@ from knarr.ctl.lib.sudo import with_sudo
 from knarr.ctl.local.state.errors import NotRoot
 from knarr.ctl.main import ROOT, run
 from knarr.ctl.verbs.version import document
-from knarr.installation import shadowing
+from knarr.installation import stale_code
 from knarr.protos.knarr.cluster_pb2 import VersionResponse
 
 
@@ -357,7 +357,7 @@ def test_only_errors_that_a_user_can_act_on_are_reported_in_one_line(err: Except
 def test_stale_code_after_a_git_pull_gives_advice_and_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     missing = AttributeError("module has no attribute 'New'")
     assert explain(missing) is None
-    monkeypatch.setattr(shadowing, "stale_code_error", lambda: "run pip")
+    monkeypatch.setattr(stale_code, "stale_code_error", lambda: "run pip")
     assert explain(missing) == "error: run pip (AttributeError: module has no attribute 'New')"
 
 
