@@ -321,7 +321,7 @@ def _kept_visible(path: Path) -> Iterator[None]:
             tree = stack.enter_context(Held(open_tree(str(path)))) if path.is_mount() else -1
         yield
         if tree >= 0:
-            with suppress(OSError), Held(os.open(path, os.O_PATH | os.O_CLOEXEC)) as target:
+            with suppress(OSError), Held(os.open(path, linux.O_PATH | os.O_CLOEXEC)) as target:
                 move_mount(tree, target)
 
 
