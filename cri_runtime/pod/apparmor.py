@@ -8,6 +8,7 @@ must already be loaded on the node; otherwise, or without AppArmor, the request 
 import asyncio
 import logging
 import shutil
+from pathlib import Path
 
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.pod.errors import InvalidConfig
@@ -18,18 +19,25 @@ log = logging.getLogger(__name__)
 
 DEFAULT = "knarr-default"
 FIELD = "config.linux.security_context"
+ABI_FILE = Path("/etc/apparmor.d/abi/3.0")
+ABI = "abi <abi/3.0>,"
+"""Without this line, the parser's version and settings decide what the rules mean, and newer ones may deny more, such
+as Unix sockets. AppArmor 2 has no such file."""
 
 PROFILE = f"""
 profile {DEFAULT} flags=(attach_disconnected,mediate_deleted) {{
   network,
+  unix,
   deny network alg,  # seccomp cannot refuse it to 32-bit programs
   capability,
   file,
 
-  # Among themselves, and from what manages them.
-  signal (send, receive) peer={DEFAULT},
-  signal (receive) peer=unconfined,
-  ptrace (trace, tracedby, read, readby) peer={DEFAULT},
+  # Containers reach only each other. What manages them may have any label, such as that of the editor in whose
+  # terminal the cluster was started. All clusters of a host share this profile, so it cannot name the label.
+  signal (send) peer={DEFAULT},
+  signal (receive),
+  ptrace (trace, read) peer={DEFAULT},
+  ptrace (tracedby, readby),
 
   # Nor anything else that changes mounts, whatever capabilities there are: that is not allowed above.
   deny mount,
@@ -60,8 +68,8 @@ profile {DEFAULT} flags=(attach_disconnected,mediate_deleted) {{
   deny /sys/kernel/{{security,debug}}/** rwklx,
 }}
 """
-"""At least as strict as containerd's. In addition it forbids unmounting, which could remove masks, denies debugfs, and
-allows writes in ``/proc/sys/kernel`` only to ``shm*``."""
+"""It confines a container at least as strictly as containerd's. In addition it forbids unmounting, which could remove
+masks, denies debugfs, and allows writes in ``/proc/sys/kernel`` only to ``shm*``."""
 
 
 class AppArmor:
@@ -107,7 +115,8 @@ class AppArmor:
                 return DEFAULT
             log.warning("containers run without the default AppArmor profile", extra={"cause": "no apparmor_parser"})
             return ""
-        result = await subprocesses.run([self._parser, "--replace", "--skip-cache"], PROFILE.encode())
+        text = ABI + PROFILE if ABI_FILE.exists() else PROFILE
+        result = await subprocesses.run([self._parser, "--replace", "--skip-cache"], text.encode())
         if result.returncode == 0:
             return DEFAULT
         cause = result.stderr.decode(errors="replace").strip()[-500:]
