@@ -92,7 +92,9 @@ def _replace_cluster(
     """Upgrade a host of a running cluster, when it is its turn. Returns all hosts of the cluster."""
     with upgrade_lock(cluster, force):
         hosts = _list_hosts(cluster.layout)
-        if not force and (reason := "; ".join(upgrade_blockers(release(), cluster.settings.node_name, hosts))):
+        # While its own API server is stopped, as after an interrupted upgrade, this host is listed by its address.
+        known = [host for host in hosts if host.node is not None or host.name not in cluster.settings.addresses]
+        if not force and (reason := "; ".join(upgrade_blockers(release(), cluster.settings.node_name, known))):
             raise LocalClusterError(f"this host cannot be upgraded now: {reason}. Use --force to upgrade anyway")
         try:
             with _new_supervisor(cluster, running):

@@ -85,7 +85,8 @@ SCENARIOS = {
         f"{ON_B} ctl leave || true",
         ABSENT,
         HEALTHY,
-        remedy=f"{ON_B} sh -c 'test -e $KNARR_STATE_DIR/up.json && ctl up' || {ON_B} ctl {JOIN} --again",
+        remedy=f"{ON_B} sh -c 'test -e $KNARR_STATE_DIR/up.json && ctl up' || "
+        f"({ON_A} ctl delete node b --ignore-not-found; {ON_B} ctl {JOIN} --again)",
         check=f"{ON_A} ctl get node b",
         where=ON_B,
     ),
@@ -192,6 +193,18 @@ def test_every_step_of_a_lab_can_be_interrupted(sh: Shell, verb: str, signal: st
         assert sh(count_machines) == "0\n"
         if signal == "SIGHUP" or not result["step"]:
             return
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("component", ["cri_runtime", "store", "apiserver", "kubelet"])
+@pytest.mark.parametrize("sh", ["root"], indirect=True)
+def test_an_upgrade_continues_with_the_component_that_it_had_stopped(sh: Shell, component: str) -> None:
+    sh("PYTHONPATH=/old ctl up")
+    old = json.loads(sh(f"cat state/run/{component}.pid"))["pid"]
+    sh(f"ctl upgrade >&2 & kill_at=/proc/{old}/cwd; while test -e $kill_at && kill -0 $!; do :; done; kill -9 $!; wait")
+    assert observe(sh, "")[1]
+    assert "upgraded to" in sh("ctl upgrade")
+    assert observe(sh, "") == (HEALTHY, False)
 
 
 @pytest.mark.parametrize("sh", ["user"], indirect=True)

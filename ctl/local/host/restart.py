@@ -89,6 +89,16 @@ def restart_groups(
     return groups
 
 
+def stopped_dependencies(
+    step: Sequence[Component], all_components: Sequence[Component], running: Sequence[Component]
+) -> list[Component]:
+    """The components that ``step`` needs, also indirectly, but that an interrupted upgrade has left stopped. Pure."""
+    needed = {name for component in step for name in component.needs}
+    for _ in all_components:
+        needed |= {name for component in all_components if component.name in needed for name in component.needs}
+    return [item for item in all_components if item.name in needed and item not in (*step, *running)]
+
+
 async def restart_components(cluster: LocalCluster, old: Sequence[Component], report: Reporter) -> None:
     """Restart components one by one, each after the previous one is healthy. Pods and containers keep running, because
     their supervisors do.
@@ -115,7 +125,8 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
                 for _, process in reversed(running):
                     # The next proxy adopts the routes and rules of a killed one, so connections survive.
                     await processes.stop(process, STOP_GRACE_S, signal.SIGKILL if is_proxy else signal.SIGTERM)
-                await converge(layout, step, report, launch=supervisor_client.launch_when_ready)
+                starting = [*stopped_dependencies(step, all_components, others), *step]
+                await converge(layout, starting, report, launch=supervisor_client.launch_when_ready)
         except BaseException:
             with suppress(OSError, LocalClusterError):
                 for component in before:

@@ -4,7 +4,7 @@ import pytest
 
 from knarr.control.api.cluster.nodes import RELEASE
 from knarr.ctl.admin.upgrade import next_steps
-from knarr.ctl.local.host.restart import restart_groups
+from knarr.ctl.local.host.restart import restart_groups, stopped_dependencies
 from knarr.ctl.local.membership.overview import Machine, Member
 from knarr.ctl.local.membership.upgrade_lock import LEASE_S, holder
 from knarr.ctl.local.membership.upgrade_order import are_compatible, upgrade_blockers
@@ -87,3 +87,11 @@ def test_the_runtime_of_an_additional_node_is_replaced_with_its_kubelet() -> Non
     assert restart_groups(components, components, together=False) == [[first], [apiserver], [kubelet], [second, other]]
     assert restart_groups([first, second], components, together=False) == [[first], [second]]
     assert restart_groups([other], components, together=False) == [[other]]
+
+
+def test_a_restart_first_starts_what_it_needs_and_is_stopped() -> None:
+    needs = {"runtime": [], "store": [], "apiserver": ["store"], "proxy": [], "kubelet": ["apiserver", "runtime"]}
+    components = [Component(name, (), "", Probe.GRPC, needs=names) for name, names in needs.items()]
+    runtime, store, apiserver, _, kubelet = components
+    assert stopped_dependencies([kubelet], components, running=[runtime]) == [store, apiserver]
+    assert stopped_dependencies([store, apiserver], components, running=[]) == []
