@@ -28,7 +28,8 @@ class WorkloadImages:
 
     def __init__(self, store: ImageStore) -> None:
         self._store, self._path = store, store.root / "workload-images.json"
-        self._names: list[str] = []
+        self._names: list[str] | None = []
+        """None while they are unknown, because their file is damaged."""
         self._requested = self._reported = self._kubelets = 0
         self._changed = asyncio.Condition()
         self._is_closed = False
@@ -38,10 +39,13 @@ class WorkloadImages:
             pass
         except (ValueError, LookupError, TypeError) as err:  # the kubelet's next report replaces it
             log.warning("cannot read the images of workloads", extra={"path": str(self._path), "cause": repr(err)})
+            self._names = None
         self._stored = self._names
 
     def ids(self) -> set[Digest]:
-        """The images of the store that have one of the names."""
+        """The images of the store that have one of the names. While the names are unknown, that may be any."""
+        if self._names is None:
+            return {image.id for image in self._store.images()}
         ids = set()
         for name in self._names:
             with suppress(ImageError):

@@ -40,3 +40,12 @@ async def test_the_kubelet_may_collect_only_images_that_a_registry_has_or_nothin
     listed = await ImageService(store, unused, None, workloads).ListImages(cri.ListImagesRequest(), unused)
     pinned = {image.id: image.pinned for image in listed.images}
     assert pinned == {by_id.id: True, built.id: True, dangling.id: False, pulled.id: False}
+
+
+async def test_a_damaged_list_protects_every_image_until_the_next_report(store: ImageStore, add: Any) -> None:
+    image = await add("docker.io/library/app:latest")
+    (store.root / "workload-images.json").write_text('{"version": 1, "na')
+    workloads = WorkloadImages(store)
+    assert workloads.ids() == {image.id}
+    await workloads.report([])
+    assert workloads.ids() == WorkloadImages(store).ids() == set()
