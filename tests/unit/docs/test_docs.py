@@ -135,7 +135,7 @@ def missing_modules(words: list[str]) -> Iterator[str]:
     """The module of ``python -m``, and the files given to pytest."""
     if words[0] != "pytest" and words[2] != "pytest":
         module = words[2].replace(".", "/")
-        if not {f"{module}.py", f"{module}/__main__.py"} & FILES:
+        if not any((ROOT / file).exists() for file in (f"{module}.py", f"{module}/__main__.py")):  # through the links
             yield words[2]
     for word in words:
         if word.startswith("tests/") and not PLACEHOLDER.search(word) and word.partition("::")[0] not in FILES:
