@@ -1,6 +1,7 @@
 """Starts, stops and removes containers."""
 
 import asyncio
+import errno
 import logging
 import os
 import time
@@ -103,8 +104,7 @@ class Containers:
             await container.exited.wait()  # the sandbox is being stopped
             return
         try:
-            if timeout_s > 0:
-                await supervisor.request("signal", target=container.record.id, signal=container.record.stop_signal)
+            if timeout_s > 0 and await _send_stop_signal(supervisor, container):
                 try:
                     async with asyncio.timeout(timeout_s):
                         await container.exited.wait()
@@ -175,3 +175,15 @@ class Containers:
         except ShimFailed:
             lifecycle.require_running(self._runtime.container(name).record)  # raises if it has exited
             raise
+
+
+async def _send_stop_signal(supervisor: Supervisor, container: Container) -> bool:
+    """Returns False if the container's AppArmor profile refuses the signal. Raises ShimFailed."""
+    try:
+        await supervisor.request("signal", target=container.record.id, signal=container.record.stop_signal)
+    except ShimFailed as err:
+        if err.errno != errno.EACCES:
+            raise
+        log.warning("AppArmor refuses the stop signal; killing the container", extra={"container": container.record.id})
+        return False
+    return True

@@ -159,9 +159,13 @@ class Container:
 
     def kill(self) -> None:
         """SIGKILL every process of the container. Raises OSError, but not when the cgroup is gone."""
-        if self.pid > 0:
-            kill(self.pid)
         cgroup = self.spec["cgroup"]
+        try:
+            if self.pid > 0:
+                kill(self.pid)
+        except PermissionError:  # its AppArmor profile refuses the signal, but has no say in cgroup.kill
+            if not cgroup["directory"]:
+                raise
         if not cgroup["directory"] and not cgroup["tasks"] and self.spec["pid"] != "container":
             signal_all(self.spec["container"], signal.SIGKILL)  # no cgroup, and no process namespace that ends with it
         try:

@@ -68,8 +68,12 @@ class Termination:
                 return
             self._kill_at = now
             if self._grace_s and not stop_plan.is_wait_pointless(self._plan, pid, self._signal):
-                self._kill_at += stop_plan.remaining_grace_s(self._grace_s, elapsed_s)
-                kill(pid, number=self._signal)
+                try:
+                    kill(pid, number=self._signal)
+                except PermissionError:
+                    pass  # its AppArmor profile refuses the signal, so there is nothing to wait for
+                else:
+                    self._kill_at += stop_plan.remaining_grace_s(self._grace_s, elapsed_s)
         if now >= self._kill_at:
             self._container.kill()
 

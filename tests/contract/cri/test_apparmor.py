@@ -1,5 +1,7 @@
 """AppArmor profiles: default, localhost and unconfined. Runs in a guest (``tests/guest``) if the kernel lacks it."""
 
+import json
+import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
@@ -174,6 +176,47 @@ def test_the_default_profile_confines_a_container_with_all_capabilities(runtime:
     refused = {name for name, script in ATTEMPTS.items() if runtime.exec(confined, "sh", "-c", script).exit_code != 0}
     assert refused == set(ATTEMPTS)
     assert [name for name, script in ATTEMPTS.items() if runtime.exec(free, "sh", "-c", script).exit_code != 0] == []
+
+
+EDITOR = "profile knarr-test-editor flags=(attach_disconnected) { file, capability, signal, ptrace, }"
+RELEASED = "profile knarr-default flags=(attach_disconnected) { file, signal (receive) peer=unconfined, }"
+"""Like the default profile of earlier releases, it accepts no signal from a process with a label."""
+
+
+def test_a_process_with_a_label_can_inspect_and_stop_a_container(own_runtime: Any) -> None:
+    """A runtime that was started in VS Code's terminal has one. The runtime replaces a profile that is loaded."""
+    profiles = f"{EDITOR}\n{RELEASED}".encode()
+    subprocess.run([PARSER, "--replace", "--skip-cache"], input=profiles, check=True, capture_output=True)
+    try:
+        container = own_runtime.run(own_runtime.run_sandbox(own_runtime.sandbox_config()))
+        reported = own_runtime.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=container, verbose=True))
+        pid = json.loads(reported.info["info"])["pid"]
+        script = f"echo changeprofile knarr-test-editor >/proc/self/attr/current; ls /proc/{pid}/root/; kill -9 {pid}"
+        subprocess.run(["sh", "-ec", script], check=True, stdout=subprocess.DEVNULL)
+        until(lambda: own_runtime.status(container).exit_code == 137)
+    finally:
+        subprocess.run([PARSER, "--remove"], input=EDITOR.encode(), check=True, capture_output=True)
+
+
+def test_the_default_profile_allows_unix_sockets_and_no_signals_to_the_host(runtime: Any) -> None:
+    config = runtime.sandbox_config()
+    config.linux.security_context.namespace_options.pid = cri.NODE
+    change = under(namespace_options=cri.NamespaceOption(pid=cri.NODE))
+    container = runtime.run(runtime.run_sandbox(config), change=change)
+    runtime.sh(container, "python3 -Sc 'import _socket; a, b = _socket.socketpair(); a.send(b\"x\"); b.recv(1)'")
+    assert b"denied" in runtime.exec(container, "sh", "-c", f"kill -0 {os.getpid()}").stderr.lower()
+
+
+def test_a_container_whose_profile_refuses_signals_can_be_stopped(runtime: Any, sandbox: Any) -> None:
+    """A profile of the host does so if the runtime has a label."""
+    profile = b"profile knarr-test-deaf flags=(attach_disconnected) { file, capability, deny signal, }"
+    subprocess.run([PARSER, "--replace", "--skip-cache"], input=profile, check=True, capture_output=True)
+    try:
+        container = runtime.run(sandbox, change=under(node("knarr-test-deaf")))
+        runtime.cri.StopContainer(cri.StopContainerRequest(container_id=container, timeout=3600))
+        assert runtime.status(container).exit_code == 137
+    finally:
+        subprocess.run([PARSER, "--remove"], input=profile, check=True, capture_output=True)
 
 
 def test_status_reports_apparmor_support(runtime: Any) -> None:
