@@ -169,6 +169,17 @@ NOTES = (
         _has_cluster,
         "'ctl dev' and the pytest fixture run install hooks only once: add pre-upgrade or post-upgrade to a migration",
     ),
+    Note(
+        "The packages are below knarr",
+        _has_cluster,
+        "imports such as control.client keep working unless another module has that name; loggers and the command "
+        "lines of components now begin with 'knarr.'",
+    ),
+    Note(
+        "Taking over a project needs proof",
+        _has_cluster,
+        "after a new clone or a move to another file system, 'ctl dev' stops and prints the --take-over command",
+    ),
 )
 
 
