@@ -10,6 +10,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from knarr.linux.constants import O_PATH
+
 DESCRIPTORS = Path("/proc/self/fd")
 
 
@@ -34,7 +36,7 @@ class HostPath:
 def held(path: Path) -> Iterator[HostPath]:
     """Hold on to the absolute ``path``, which need not exist. Raises OSError."""
     anchor = next(directory for directory in (path, *path.parents) if os.path.isdir(directory))  # noqa: PTH112
-    fd = os.open(anchor, os.O_PATH | os.O_DIRECTORY)
+    fd = os.open(anchor, O_PATH | os.O_DIRECTORY)
     try:
         yield HostPath(path, anchor, fd)
     finally:
