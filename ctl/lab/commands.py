@@ -5,7 +5,7 @@ import functools
 import os
 import socket
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import datetime
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -205,10 +205,10 @@ def ui(lab: Lab, name: str = cli.argument(default="", metavar="[MACHINE]")) -> N
 
 async def _forward_ui(machine: Machine, address: str) -> None:
     port = urlsplit(address).port or 0
-    async with await forward_port(machine, port) as server:
+    with closing(await forward_port(machine, port)) as server:
         cli.echo(address.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/"))
         cli.echo("Open the link within a minute; it works only once. Press Ctrl-C to stop.")
-        await server.serve_forever()
+        await asyncio.Event().wait()  # since Python 3.12, serve_forever would wait for the browser after Ctrl-C
 
 
 lab = cli.Group(

@@ -8,6 +8,7 @@ import sys
 from knarr.ctl.local.host import processes
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.settings import Settings
+from knarr.linux import compat
 
 SETTINGS = Settings("node", "127.0.0.1")
 SERVE = """
@@ -28,7 +29,7 @@ def server(name: str, port: int, *flags: str) -> Component:
 
 def kill(process: processes.Process) -> None:
     """Kill a process, and wait for it to exit."""
-    pidfd = os.pidfd_open(process.pid)
+    pidfd = compat.pidfd_open(process.pid)
     os.kill(process.pid, signal.SIGKILL)
     select.select([pidfd], [], [])
     os.close(pidfd)

@@ -16,6 +16,7 @@ import pytest
 import uvloop
 
 from knarr.cri_runtime.service.streaming import StreamingServer
+from knarr.linux import compat
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -34,7 +35,7 @@ class ProcessSession:
         self.process = self._on_terminal(argv) if tty else self._on_pipes(argv, stdin)
         for fd in {self.stdin, self.stdout, self.stderr} - {None}:
             os.set_blocking(fd, False)
-        self.pidfd = os.pidfd_open(self.process.pid)
+        self.pidfd = compat.pidfd_open(self.process.pid)
 
     def _on_pipes(self, argv: list[str], stdin: bool) -> subprocess.Popen[bytes]:
         ins, outs, errs = os.pipe(), os.pipe(), os.pipe()

@@ -17,6 +17,7 @@ from support import preloaded
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.lab import cluster as lab
 from knarr.installation.aliases import PACKAGES
+from knarr.linux import compat
 
 T = TypeVar("T")
 IMAGE = "python:host"
@@ -53,9 +54,9 @@ class Cluster(lab.Cluster):
 
     def kill(self, *components: str) -> None:
         """SIGKILL the components and wait until they have exited, so that the next ``ctl`` cannot find them running."""
-        pidfds = [os.pidfd_open(self.pid(component)) for component in components]
+        pidfds = [compat.pidfd_open(self.pid(component)) for component in components]
         for pidfd in pidfds:
-            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            compat.pidfd_send_signal(pidfd, signal.SIGKILL)
         for pidfd in pidfds:
             select.select([pidfd], [], [])
             os.close(pidfd)

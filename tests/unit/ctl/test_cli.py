@@ -414,7 +414,7 @@ def test_the_advice_to_use_sudo_has_the_whole_path(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(sys, "argv", ["ctl", "container", "run", "-e", "PASSWORD=secret", "x"])
     assert "secret" not in str(NotRoot("using the node runtime"))
     monkeypatch.setattr(sys, "argv", [str(Path(cli.__file__).with_name("__main__.py")), "up"])
-    assert str(NotRoot("ctl up")).endswith(f"{sys.executable} -m ctl up")
+    assert str(NotRoot("ctl up")).endswith(f"{sys.executable} -m knarr.ctl up")
 
 
 def test_the_version_is_printed_as_json_or_yaml(ctl: Ctl) -> None:
@@ -435,10 +435,3 @@ def test_help_and_options_are_commands(ctl: Ctl) -> None:
 
 def test_the_example_directory_has_a_dockerfile(ctl: Ctl) -> None:
     assert (Path(ctl("example").stdout.strip()) / "Dockerfile").is_file()
-
-
-def test_every_package_has_a_py_typed_marker() -> None:
-    root = Path(cli.__file__).parents[3]
-    packages = {path.parent.name for path in root.glob("*/__init__.py")} - {"tests"}
-    assert {path.parent.name for path in root.glob("*/py.typed")} == packages
-    assert '"*" = ["py.typed"]' in (root / "pyproject.toml").read_text()

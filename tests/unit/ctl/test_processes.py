@@ -23,6 +23,7 @@ from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.errors import AddressTaken, ComponentFailed, LocalClusterError, NetworkTaken
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
+from knarr.linux import compat
 
 PYTHON = sys.executable
 SERVE = """
@@ -44,7 +45,7 @@ def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     yield instance
     for path in instance.run.glob("*.pid"):
         if process := processes.read_pid_file(path):
-            pidfd = os.pidfd_open(process.pid)
+            pidfd = compat.pidfd_open(process.pid)
             os.kill(process.pid, signal.SIGKILL)
             select.select([pidfd], [], [])  # until then the next test would find it by its command line
             os.close(pidfd)

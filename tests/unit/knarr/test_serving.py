@@ -107,13 +107,14 @@ async def test_a_slow_server_is_waited_for(tmp_path: Path) -> None:
             await writer.drain()
         writer.close()
 
-    async with (
-        running(new_server(), [f"unix://{tmp_path}/s"], services=["x.Y"]),
-        await asyncio.start_unix_server(accept, str(tmp_path / "slow")),
-        open_channel(f"unix://{tmp_path}/slow") as channel,
-    ):
-        check = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest())
-        assert (await check).status == health_pb2.HealthCheckResponse.SERVING
+    # Since Python 3.12, "async with" on a server also waits for its connections to close.
+    with closing(await asyncio.start_unix_server(accept, str(tmp_path / "slow"))):
+        async with (
+            running(new_server(), [f"unix://{tmp_path}/s"], services=["x.Y"]),
+            open_channel(f"unix://{tmp_path}/slow") as channel,
+        ):
+            check = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest())
+            assert (await check).status == health_pb2.HealthCheckResponse.SERVING
     assert connected.is_set()
 
 

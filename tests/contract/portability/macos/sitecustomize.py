@@ -14,6 +14,8 @@ import sysconfig
 import time
 import urllib.request  # noqa: F401
 
+import knarr.linux.compat  # noqa: F401 - where Python lacks a function, it calls the real libc with that one's flags
+
 LINUX_PREFIXES = (
     *("pidfd_", "memfd_", "eventfd", "epoll", "posix_fa", "sched_get", "sched_set", "fdatasync", "pipe2", "splice"),
     *("waitid", "O_PATH", "RWF_", "POLLRDHUP", "CLOCK_BOOTTIME", "AF_NETLINK", "SO_PEERCRED"),

@@ -28,14 +28,15 @@ sys.exit(os.waitpid(pid, 0)[1] != 0)
 """
 """Runs in a new interpreter: a forked child may have gRPC threads, and clone3 needs a single-threaded caller."""
 CLONE_PID = """
-import os, signal, sys
+import os, sys
 from knarr.cri_runtime.linux import namespace
+from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWPID
 
 pid, pidfd = namespace.clone3(CLONE_NEWPID)
 if pid == 0:
     os._exit(7 if os.getpid() == 1 else 8)
-signal.pidfd_send_signal(pidfd, 0)
+compat.pidfd_send_signal(pidfd, 0)
 sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 """
 

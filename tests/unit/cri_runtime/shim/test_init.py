@@ -22,12 +22,14 @@ CHOWN, KILL = 1 << 0, 1 << 5
 SUPERVISOR = """
 import json, os, sys
 from knarr.cri_runtime.shim import init, reaper
+from knarr.linux import compat
 
 spec, is_kept, report, change = json.load(sys.stdin)
 exec(change)
 null = os.open("/dev/null", os.O_RDWR)
 given = init.InitDescriptors((null, os.dup(1), os.dup(1)), os.dup(report))
-given.container, given.keeper = os.pidfd_open(os.getpid()), reaper.executable(spec["process"]) if is_kept else -1
+given.container = compat.pidfd_open(os.getpid())
+given.keeper = reaper.executable(spec["process"]) if is_kept else -1
 if (pid := os.fork()) == 0:
     init.main(spec, given)
 sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))

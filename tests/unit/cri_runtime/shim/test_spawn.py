@@ -16,6 +16,7 @@ from knarr.cri_runtime.linux.namespace import unshare
 from knarr.cri_runtime.pod.shim_client import Zygote
 from knarr.cri_runtime.shim import spawn
 from knarr.cri_runtime.shim.failures import Failure
+from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWNS
 from tests.support.forked import in_child
 from tests.unit.cri_runtime.shim.specs import specification
@@ -98,7 +99,7 @@ def test_the_zygote_runs_from_a_sealed_file_and_keeps_the_low_descriptors_taken(
         proc = Path(f"/proc/{zygote._process.pid}")
         until(lambda: (proc / "comm").read_text() == "knarr-zygote\n", "the zygote to start")
         with (proc / "exe").open("rb") as program:
-            assert fcntl.fcntl(program, fcntl.F_GET_SEALS) & fcntl.F_SEAL_WRITE
+            assert fcntl.fcntl(program, compat.F_GET_SEALS) & compat.F_SEAL_WRITE
         assert (proc / "fd" / str(REPORT_FD)).readlink() == Path("/dev/null")
     finally:
         zygote.close()

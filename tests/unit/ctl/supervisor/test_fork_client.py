@@ -17,6 +17,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.supervisor.fork_client import ForkServer
 from knarr.ctl.supervisor.spec import ComponentSpec
+from knarr.linux import compat
 
 PROGRAM = """\
 import gc, os, signal, sys, shared
@@ -62,7 +63,7 @@ def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Call
     assert command_line(pid) == spec.argv[:-1]  # an empty last argument is indistinguishable from the padding
     assert os.getsid(pid) == pid
     assert until(Path(spec.log).read_text) == "['--flag=ü', ''] True True\n"
-    pidfd = os.pidfd_open(pid)
+    pidfd = compat.pidfd_open(pid)
     os.kill(pid, 15)
     select.select([pidfd], [], [])
     os.close(pidfd)

@@ -23,6 +23,7 @@ from knarr.ctl.local.state.settings import Settings, read_settings
 from knarr.ctl.supervisor import children
 from knarr.ctl.supervisor.loop import Child, Supervisor
 from knarr.ctl.supervisor.spec import ComponentSpec
+from knarr.linux import compat
 
 
 @pytest.fixture
@@ -229,7 +230,7 @@ def test_a_hung_component_may_exit_before_it_is_killed(tmp_path: Path, monkeypat
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     ended = subprocess.Popen(["sleep", "60"])
     child = Child(ComponentSpec(supervisor_client.part_of(sleeper("a"), Layout(tmp_path), {})))
-    child.pid, child.pidfd, child.should_restart = ended.pid, os.pidfd_open(ended.pid), True
+    child.pid, child.pidfd, child.should_restart = ended.pid, compat.pidfd_open(ended.pid), True
     loop.children = {"a": child}
     loop.send_probes(time.monotonic())
     ended.kill()
@@ -256,7 +257,7 @@ def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
             child = loop.children[name] = Child(
                 ComponentSpec(supervisor_client.part_of(component, Layout(tmp_path), {}))
             )
-            child.pid, child.pidfd, child.should_restart = started[name].pid, os.pidfd_open(started[name].pid), True
+            child.pid, child.pidfd, child.should_restart = started[name].pid, compat.pidfd_open(started[name].pid), True
         until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "the process to use CPU time")
         until(lambda: not children.activity(started["idle"].pid)[1], "the process to sleep")
         now = time.monotonic()

@@ -112,7 +112,7 @@ def test_components_are_superseded_by_code_that_is_newer_or_elsewhere(
 @contextmanager
 def fake_forwarder(report: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run a process with the arguments of a port forwarder."""
-    argv = [sys.executable, "-c", "print(flush=True); input()", "-m", "knarr.ctl.outside", "1", report]
+    argv = [sys.executable, "-c", "print(flush=True); input()", "-m", "ctl.outside", "1", report]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         try:
             assert child.stdout.readline()

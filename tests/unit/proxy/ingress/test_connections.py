@@ -57,7 +57,8 @@ async def site(respond: Respond) -> AsyncIterator[Site]:
         writer.close()
 
     state, loop = ServerState(), asyncio.get_running_loop()
-    async with await asyncio.start_server(behave, "127.0.0.1", 0) as backend:
+    # Since Python 3.12, "async with" would wait for the connections of a backend that never reads.
+    with contextlib.closing(await asyncio.start_server(behave, "127.0.0.1", 0)) as backend:
         state.follow(http_plan(0, [backend.sockets[0].getsockname()[1]], [route("a.test")]))
         listening = socket.create_server(("127.0.0.1", 0))
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SMALL)

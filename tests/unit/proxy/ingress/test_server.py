@@ -293,7 +293,7 @@ async def raw_backend(*responses: bytes) -> AsyncIterator[tuple[int, list[bytes]
         writer.close()
 
     server = await asyncio.start_server(respond, "127.0.0.1", 0)
-    async with server:
+    with contextlib.closing(server):  # since Python 3.12, "async with" would wait for the proxy's idle connections
         yield server.sockets[0].getsockname()[1], requests
 
 
