@@ -18,6 +18,7 @@ from knarr.control.api.codec import from_envelope, from_json, to_envelope
 from knarr.control.kubelet.storage.provisioner import volume_for
 from knarr.ctl.local.backup import archive as backup
 from knarr.ctl.local.backup.archive import FORMAT, settings_of, unpack
+from knarr.ctl.local.backup.restore import populate
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
@@ -28,6 +29,8 @@ from knarr.ctl.local.state.settings import Settings, own_address, write_settings
 from knarr.ctl.local.state.staging import staged
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 from knarr.raftstore import snapshot
+from knarr.raftstore.config import Config
+from knarr.raftstore.errors import StorageError
 
 METADATA = {
     "format": FORMAT,
@@ -181,7 +184,7 @@ def backup_file(tmp_path: Path) -> Path:
 
 
 def ctl(state_dir: Path, *words: str, prelude: str = "") -> "subprocess.CompletedProcess[str]":
-    program = f"import os, sys\n{prelude}\nfrom ctl.main import main\nmain()"
+    program = f"import os, sys\n{prelude}\nfrom knarr.ctl.main import main\nmain()"
     argv = [sys.executable, "-c", program, f"--state-dir={state_dir}", *words]
     return subprocess.run(argv, capture_output=True, text=True, check=False)
 
@@ -226,3 +229,22 @@ def test_a_damaged_ca_is_neither_saved_nor_replaced_by_a_restore(backup_file: Pa
     backup.pack(backup_file, cluster, tmp_path / "store")
     assert "missing or damaged in the backup" in ctl(tmp_path / "new", "backup", "restore", str(backup_file)).stderr
     assert not (tmp_path / "new").exists()
+
+
+def test_the_restored_store_has_the_edited_objects(backup_file: Path, tmp_path: Path) -> None:
+    """The edit moves volumes. Without it, the copy of a cluster would write to the original's."""
+    for name in ("unpacked", "new", "x", "y"):
+        (tmp_path / name).mkdir()
+    settings = settings_of(unpack(backup_file, tmp_path / "unpacked"), "127.0.0.1", 0)
+    populate(LocalCluster(Layout(tmp_path / "new"), settings), tmp_path / "unpacked", lambda key, _: (key, b"edited"))
+    snapshot.salvage(tmp_path / "new/store", tmp_path / "restored", tmp_path / "x")
+    assert {pair.value for pair in snapshot.pairs(tmp_path / "restored", tmp_path / "y")} == {b"edited"}
+
+
+def test_a_snapshot_is_not_restored_over_a_store(backup_file: Path, tmp_path: Path) -> None:
+    member = Config(tmp_path / "member")
+    snapshot.restore(tmp_path / "store", member)
+    before = {path: path.read_bytes() for path in member.data_dir.rglob("*") if path.is_file()}
+    with pytest.raises(StorageError, match="is not empty"):
+        snapshot.restore(tmp_path / "store", member)
+    assert {path: path.read_bytes() for path in before} == before

@@ -1,6 +1,7 @@
 """``ctl up --store-endpoints``: the accepted flags and etcd clusters, and the errors for all others."""
 
 import asyncio
+import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Any
 import grpc
 import pytest
 from support.reservations import free_port
+from support.stores import store_command
 
 from knarr.ctl.local.external_etcd import connection, flags, ownership, transfer
 from knarr.ctl.local.membership.controlplane import fault_tolerance_on_etcd, settings_of
@@ -20,8 +22,10 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.options import endpoints, key_prefix
+from knarr.ctl.local.state.pki import ensure_pki
 from knarr.ctl.local.state.resolution import check
 from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.processes.subprocesses import start
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd import rpc_pb2_grpc as rpc
 from knarr.protos.etcd.kv_pb2 import KeyValue
@@ -174,3 +178,25 @@ def test_an_outdated_or_unreachable_etcd_is_reported(old_etcd: str, tmp_path: Pa
     unreachable = replace(ETCD, store=f"http://127.0.0.1:{free_port()}")
     with pytest.raises(connection.EtcdUnavailable, match="Connection refused"):
         asyncio.run(connection.member_statuses(LocalCluster(Layout(tmp_path), unreachable)))
+
+
+async def test_a_repeated_restore_replaces_objects_only_until_a_cluster_has_started(tmp_path: Path) -> None:
+    port = free_port()
+    cluster = LocalCluster(Layout(tmp_path), replace(ETCD, store=f"http://127.0.0.1:{port}"))
+    ensure_pki(cluster.layout.pki, cluster.settings)
+    store = start(store_command(tmp_path / "etcd", port, free_port()), stderr=subprocess.DEVNULL)
+
+    async def has_objects_after_discarding() -> bool:
+        await ownership.discard_restore(cluster, "host:/state")
+        async with connection.client(cluster) as etcd:
+            return bool((await etcd.range(ownership.OWNER_KEY)).kvs)
+
+    try:
+        await ownership.claim(cluster, restorer="host:/state")
+        assert not await has_objects_after_discarding()
+        await ownership.claim(cluster, restorer="host:/state")
+        await ownership.claim(cluster)
+        assert await has_objects_after_discarding()
+    finally:
+        store.kill()
+        store.wait()

@@ -17,7 +17,7 @@ from support.waiting import until_async
 from knarr.installation.release import release
 from knarr.rpc.http2 import connection
 from knarr.rpc.serving import AddressInUse, new_server, open_channel, running
-from knarr.rpc.tls import default_context
+from knarr.rpc.tls import TLS, default_context
 
 
 async def test_reflection_lists_the_services(tmp_path: Path) -> None:
@@ -183,3 +183,11 @@ async def test_a_call_on_a_closed_channel_does_not_reach_grpcio(monkeypatch: pyt
     monkeypatch.setattr(channel._channel, "unary_unary", lambda *_, **__: pytest.fail("the closed channel was used"))
     with pytest.raises(grpc.aio.UsageError, match="closed"):
         stub.Check(health_pb2.HealthCheckRequest())
+
+
+@pytest.mark.parametrize(("tokens", "mode"), [(False, ssl.CERT_REQUIRED), (True, ssl.CERT_OPTIONAL)])
+def test_a_client_needs_a_certificate_unless_the_server_accepts_tokens(tmp_path: Path, tokens: bool, mode) -> None:
+    recipe = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a.test -keyout a.key -out a.crt"
+    subprocess.run(recipe.split(), cwd=tmp_path, check=True, capture_output=True)
+    tls = TLS(tmp_path / "a.crt", tmp_path / "a.key", tmp_path / "a.crt", tokens=tokens)
+    assert tls.server_credentials().verify_mode == mode

@@ -296,3 +296,14 @@ async def test_only_a_resource_claim_from_a_template_is_deleted_when_its_pod_has
     controller = ResourceClaimController(environment(claim, user))
     await controller._check(claim)
     assert bool(controller.client.deleted) is is_deleted
+
+
+@pytest.mark.parametrize("when_scaled", ["Retain", "Delete"])
+@pytest.mark.parametrize("when_deleted", ["Retain", "Delete"])
+def test_only_when_scaled_lets_a_claim_go_with_its_pod(when_scaled, when_deleted):
+    owner, member = make("statefulsets", "a/db"), pod("db-1")
+    owner.spec.persistentVolumeClaimRetentionPolicy.whenScaled = when_scaled
+    owner.spec.persistentVolumeClaimRetentionPolicy.whenDeleted = when_deleted
+    owners = statefulset_identity.owners_of(owner, make("persistentvolumeclaims", "a/data-db-1"), member, leaving=True)
+    expected = ["Pod"] if when_scaled == "Delete" else ["StatefulSet"] * (when_deleted == "Delete")
+    assert [reference.kind for reference in owners] == expected

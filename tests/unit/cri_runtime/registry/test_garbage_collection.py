@@ -145,3 +145,16 @@ async def test_an_image_that_is_pushed_by_digest_is_kept_by_default(served: Runn
     manifest = await pushes.image(served.base, "", b"layer")
     await served.collector.collect()
     assert served.blobs >= {manifest, Digest.of(b"layer")}
+
+
+@pytest.mark.parametrize("served", [policy(untagged=True)], indirect=True)
+async def test_the_images_of_a_tagged_index_are_not_untagged(served: RunningRegistry, pushes: Any) -> None:
+    child = await pushes.image(served.base, "", b"amd64")
+    size = (served.root / "blobs/sha256" / child.hex).stat().st_size
+    index_type, image_type = (f"application/vnd.oci.image.{kind}.v1+json" for kind in ("index", "manifest"))
+    index = {"schemaVersion": 2, "mediaType": index_type}
+    index["manifests"] = [{"mediaType": image_type, "digest": child, "size": size}]
+    url = f"{served.base}/v2/r/manifests/multi"
+    assert await pushes.status("PUT", url, data=json.dumps(index), headers={"Content-Type": index_type}) == 201
+    assert (await served.collector.collect()).manifests == 0
+    assert served.blobs >= {child, Digest.of(b"amd64")}

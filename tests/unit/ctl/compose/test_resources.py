@@ -7,6 +7,7 @@ from support.memory_engine import MemoryEngine
 
 from knarr.ctl.compose import creation
 from knarr.ctl.compose.creation import Creation
+from knarr.ctl.compose.stop_commands import _is_owned
 from knarr.ctl.projects.compose.labels import LABEL, PROJECT
 from knarr.ctl.projects.engine.resources import SETTINGS_HASH, Drift, find_drift
 from knarr.ctl.projects.engine.up import Up
@@ -62,3 +63,9 @@ def test_a_changed_volume_is_recreated_only_with_consent(project, monkeypatch, c
 def test_the_edit_loop_never_recreates_a_volume(project, creator):
     Up(engine := engine_with(CREATORS[creator]), project(FILE)).create_resources()
     assert "has data" in engine.volumes["shop_rows"]
+
+
+@pytest.mark.parametrize(("declaration", "is_kept"), [("{}", False), ("{name: shop_rows, external: true}", True)])
+def test_down_keeps_a_volume_that_has_become_external(project, declaration, is_kept):
+    loaded = project(f"{{services: {{db: {{image: db, volumes: ['rows:/rows']}}}}, volumes: {{rows: {declaration}}}}}")
+    assert _is_owned(loaded, "volumes", "shop_rows") is not is_kept
