@@ -144,7 +144,13 @@ class Host:
         mounts = Path(f"/proc/{self._init}/mounts").read_text().splitlines()
         links = [line.split(":")[0].strip() for line in Path(f"/proc/{self._init}/net/dev").read_text().splitlines()]
         links = [name for name in links[2:] if name not in ("lo", "knarr0")]
-        services = {"cri_runtime", "knarr.cri_runtime.engine", "knarr.cri_runtime.registry", "knarr-zygote", SPARE}
+        services = {
+            "knarr.cri_runtime",
+            "knarr.cri_runtime.engine",
+            "knarr.cri_runtime.registry",
+            "knarr-zygote",
+            SPARE,
+        }
         resources = {
             "mounts": [line.split()[1] for line in mounts if f" {self.disk}/" in line],
             "cgroups": [str(path) for top in self._cgroups() for path in top.iterdir() if path.is_dir()],

@@ -54,5 +54,7 @@ def _program(pid: int) -> str:
     """Such as "control apiserver", "ctl dev", or "pod" for the supervisors of pods."""
     name, words = Path(f"/proc/{pid}/comm").read_text().strip().partition(":")[0], command_line(pid)
     if name != "pod" and "-m" in words:
-        return " ".join(word for word in words[words.index("-m") + 1 :][:2] if word[:1].isalpha())
+        return " ".join(word for word in words[words.index("-m") + 1 :][:2] if word[:1].isalpha()).removeprefix(
+            "knarr."
+        )
     return " ".join([name, *words[2:3]]) if name == "ctl" else name

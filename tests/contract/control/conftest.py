@@ -55,7 +55,7 @@ def addresses(workdir: Path, certificate: Path | None) -> Iterator[tuple[str, st
     server = [
         sys.executable,
         "-m",
-        "control",
+        "knarr.control",
         "apiserver",
         "--store-endpoints",
         f"http://127.0.0.1:{client}",

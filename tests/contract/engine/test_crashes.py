@@ -174,6 +174,6 @@ def kill_one(host: Host, dice: random.Random) -> None:
     with host.client() as api:
         api.ping()  # returns once the engine serves
     time.sleep(dice.uniform(0, 0.6))
-    host.kill(victim := dice.choice(("knarr.cri_runtime.engine", "knarr.cri_runtime.engine", "cri_runtime")))
-    if victim == "cri_runtime":
+    host.kill(victim := dice.choice(("knarr.cri_runtime.engine", "knarr.cri_runtime.engine", "knarr.cri_runtime")))
+    if victim == "knarr.cri_runtime":
         host.start(with_registry=False)
