@@ -347,9 +347,12 @@ async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
 
 async def _teardown(layout: Layout, node_runtime: Component, report: Reporter) -> None:
     """Run the runtime's own clean-up after its pods are gone: bridge, packet filter, cgroups, mounts."""
-    argv = ["nohup", *node_runtime.argv, "--teardown"]  # this command may outlive its terminal
+    argv = [*node_runtime.argv, "--teardown"]
     with layout.log(node_runtime.name).open("ab") as log:
-        cleaner = await asyncio.create_subprocess_exec(*argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/")
+        # It has a session of its own, because this command may outlive its terminal.
+        cleaner = await asyncio.create_subprocess_exec(
+            *argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
+        )
         try:
             async with asyncio.timeout(TEARDOWN_DEADLINE_S):
                 code = await cleaner.wait()

@@ -17,8 +17,9 @@ def remove_tree(top: Path) -> None:
     The services use ``knarr.linux.trees.remove_tree``, which renames directories as it goes and reports nothing. A user
     must learn which path could not be removed, and find it under that name.
     """
-    argv = ["nohup", "rm", "-rf", "--one-file-system", "--", str(top)]  # the caller may outlive its terminal
-    result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    argv = ["rm", "-rf", "--one-file-system", "--", str(top)]
+    # It has a session of its own, because the caller may outlive its terminal.
+    result = subprocess.run(argv, capture_output=True, text=True, check=False, start_new_session=True)
     if result.returncode:
         raise OSError(result.stderr.strip())
 

@@ -20,7 +20,7 @@ pytestmark = [
 ]
 
 GUIDE = (PROJECT / "docs/guides/testing.md").read_text()
-APP_TEST, OPERATOR_TEST, SCRIPT = re.findall(r"^```python\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
+APP_TEST, _, OPERATOR_TEST, SCRIPT = re.findall(r"^```python\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
 PYTEST_COMMAND, CTL_COMMAND = re.findall(r"^```\n(\w.*)\n```", GUIDE, re.MULTILINE)
 FILES = {
     "pytest.ini": "[pytest]\naddopts = -q -p no:cacheprovider -p no:asyncio --basetemp=../pytest\n",
