@@ -34,7 +34,7 @@ def test_no_component_keeps_polling_after_use(cluster: RootlessCluster) -> None:
     cluster.ctl("exec", "deployment/web", "--", "true")
     cluster.ctl("top", "pods")
     processes = cluster.processes()
-    restless = {*processes.values()} - {"knarr.ctl.outside"}  # no event reports new ports to the forwarder
+    restless = {*processes.values()} - {"ctl.outside"}  # no event reports new ports to the forwarder
     assert {"kubelet", "apiserver", "raftstore", "cri_runtime"} <= restless
 
     def have_all_slept() -> bool:
