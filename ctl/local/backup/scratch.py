@@ -9,8 +9,8 @@ or inside a directory that exists: it may be a mount point, or have a parent tha
 | is killed | a watchdog in a session of its own: ``python -m knarr.ctl.local.backup.scratch SCRATCH DESTINATION`` |
 | is killed with its watchdog, as by a power failure | the next writer of that destination, which finds it unlocked |
 
-A new destination appears by one rename. In an existing directory, the entries are exchanged one by one, and whoever
-removes the scratch directory first makes the destination whole:
+A new destination appears by one rename. In an existing directory, the entries are exchanged one by one, and the
+process that removes the scratch directory first makes the destination whole:
 
 | the scratch directory has | the destination gets |
 | --- | --- |
