@@ -10,11 +10,11 @@ from knarr.ctl.compose.group import SERVICES, TIMEOUT, Session
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.compose.project import Project, check, is_true
 from knarr.ctl.projects.engine.containers import containers_of, remove_container, stop_container
 from knarr.ctl.projects.engine.images import ensure_images
 from knarr.ctl.projects.engine.up import Up
+from knarr.ctl.projects.progress import report_progress
 
 NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start dependencies.")
 PREPARATION = cli.options(

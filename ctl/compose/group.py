@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 from knarr.ctl.client.docker.engine import Client, connect
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of
+from knarr.ctl.projects.progress import report_progress
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context

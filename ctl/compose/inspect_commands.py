@@ -12,11 +12,11 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import docker_format
 from knarr.ctl.projects.compose.labels import FILES, PROJECT
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.compose.project import RESOURCES
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.engine.logs import Logs
+from knarr.ctl.projects.progress import report_progress
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
 LISTING = cli.options(

@@ -16,7 +16,6 @@ from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.build import build as build_images
 from knarr.ctl.projects.compose.merge import merge
 from knarr.ctl.projects.compose.model import Service
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.compose.project import Project, replicas_of
 from knarr.ctl.projects.compose.schema import FILE, long_form, unknown_mount_options
 from knarr.ctl.projects.engine import engine_requests, images
@@ -25,6 +24,7 @@ from knarr.ctl.projects.engine.containers import (
     post_start_hooks,
 )
 from knarr.ctl.projects.engine.up import Up
+from knarr.ctl.projects.progress import report_progress
 
 PROCESS_OPTIONS = cli.options(
     cli.option("-d", "--detach", is_flag=True, help="Run in the background."),

@@ -9,7 +9,6 @@ from knarr.ctl.projects.compose.labels import PROJECT
 from knarr.ctl.projects.compose.model import (
     ResourceKind,
 )
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import (
     Container,
@@ -18,6 +17,7 @@ from knarr.ctl.projects.engine.containers import (
     run_in_reverse_order,
     stop_container,
 )
+from knarr.ctl.projects.progress import report_progress
 
 
 @compose_command("down")

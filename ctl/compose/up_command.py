@@ -11,11 +11,11 @@ from knarr.ctl.compose.group import Session, compose_command
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of, run_in_reverse_order, stop_container
 from knarr.ctl.projects.engine.logs import Logs
 from knarr.ctl.projects.engine.up import Up
+from knarr.ctl.projects.progress import report_progress
 
 INTERRUPTED = 130
 """Shells report a command that SIGINT has stopped as 128 plus the number of that signal."""

@@ -16,13 +16,13 @@ from knarr.control.client import Client
 from knarr.ctl.client.command import resolve_files
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
-from knarr.ctl.dev.choice import Selection
-from knarr.ctl.dev.objects import Objects
-from knarr.ctl.dev.origin import Origin, image_owner, project_id
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.targets.origin import Origin, image_owner, project_id
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
-from knarr.ctl.projects.compose.progress import report_progress
+from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -134,7 +134,7 @@ def dev(
         arguments += ["--down"] if down else []
         objects = Objects(client, project_id(*origin), origin, arguments)
         if exec_service is not None:
-            from knarr.ctl.dev.existing import run_in_service
+            from knarr.ctl.dev.targets.existing import run_in_service
 
             _settle_ownership(context, objects, origin, None, deploys=False)
             return run_in_service(context, client, origin, selection, exec_service, services)
@@ -153,7 +153,7 @@ def dev(
 
 
 def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bool) -> None:
-    from knarr.ctl.dev.dry_run import print_plan
+    from knarr.ctl.dev.display.dry_run import print_plan
 
     try:
         namespace = context.current_namespace()
@@ -163,8 +163,8 @@ def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bo
 
 
 def _settle_ownership(context: Context, objects: Objects, origin: Origin, take_over: str | None, deploys: bool) -> None:
-    from knarr.ctl.dev.existing import find_engine
-    from knarr.ctl.dev.takeover import settle_ownership
+    from knarr.ctl.dev.targets.existing import find_engine
+    from knarr.ctl.dev.targets.takeover import settle_ownership
 
     # Links are not resolved, since the recorded path may now be one.
     requested = Path(abspath(take_over)) if take_over else None  # noqa: PTH100
@@ -180,10 +180,10 @@ def _take_down(
     context: Context, client: Client, objects: Objects, origin: Origin, with_claims: bool, place: str | None
 ) -> None:
     """Delete the project in one ``place``, or in both."""
-    from knarr.ctl.dev.existing import find_engine, find_project
-    from knarr.ctl.dev.helm.ownership import uninstall
-    from knarr.ctl.dev.placement import ENGINE, PODS
-    from knarr.ctl.dev.web_status import WebStatus
+    from knarr.ctl.dev.display.web_status import WebStatus
+    from knarr.ctl.dev.plan.placement import ENGINE, PODS
+    from knarr.ctl.dev.targets.existing import find_engine, find_project
+    from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
     from knarr.ctl.projects.watch.images import Images
 
     WebStatus(client, objects.project, origin.namespace).delete()  # of a command that was killed

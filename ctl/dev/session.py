@@ -10,21 +10,21 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker.engine import connect
 from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.client.objects.discovery import KindDiscovery
-from knarr.ctl.dev.application import load_compose_project
-from knarr.ctl.dev.choice import Selection
-from knarr.ctl.dev.dashboard import Dashboard
-from knarr.ctl.dev.engine.resources import Resources
-from knarr.ctl.dev.engine.target import Engine
-from knarr.ctl.dev.existing import find_engine, presence_on_pods
-from knarr.ctl.dev.objects import Objects
-from knarr.ctl.dev.origin import Origin, image_owner
-from knarr.ctl.dev.placement import ENGINE, PODS, Placement, choose_placement
-from knarr.ctl.dev.startup import own_annotations, settle_files
-from knarr.ctl.dev.target import Cluster
-from knarr.ctl.dev.web_status import WebStatus
+from knarr.ctl.dev.display.dashboard import Dashboard
+from knarr.ctl.dev.display.web_status import WebStatus
+from knarr.ctl.dev.plan.placement import ENGINE, PODS, Placement, choose_placement
+from knarr.ctl.dev.project.application import load_compose_project
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.startup import own_annotations, settle_files
+from knarr.ctl.dev.targets.engine.resources import Resources
+from knarr.ctl.dev.targets.engine.target import Engine
+from knarr.ctl.dev.targets.existing import find_engine, presence_on_pods
+from knarr.ctl.dev.targets.origin import Origin, image_owner
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.target import Cluster
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.projects.compose.progress import details_hidden, report_progress, warn
 from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.progress import details_hidden, report_progress, warn
 from knarr.ctl.projects.watch.loop import Loop
 from knarr.rpc.blocking_client import run_blocking
 

@@ -15,15 +15,16 @@ from typing import Any
 
 from knarr.control.api.codec import to_json
 from knarr.control.api.kinds import by_kind, by_message
+from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.helm.history import HISTORY_MAX, History, record_of, release_of
 from knarr.ctl.client.helm.program import TIMEOUT_S, Helm, helm_version
 from knarr.ctl.client.objects import charts
-from knarr.ctl.client.objects.charts import Document, Release
+from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
-from knarr.ctl.dev.workloads import containers_of, template_of
+from knarr.ctl.dev.project.documents import containers_of, template_of
 from knarr.ctl.lib.errors import CtlError, fail, report
 from knarr.ctl.projects.watch.images import Images
 from knarr.ctl.testkit.pull_policy import apply_arguments

@@ -20,11 +20,11 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.helm.history import HISTORY_MAX
 from knarr.ctl.client.helm.program import run_helm
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview, with_name
-from knarr.ctl.dev.application import load_application
-from knarr.ctl.dev.choice import Selection
-from knarr.ctl.dev.helm.ownership import uninstall
-from knarr.ctl.dev.helm.releases import Releases
-from knarr.ctl.dev.workloads import prepare
+from knarr.ctl.dev.project.application import load_application
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
+from knarr.ctl.dev.targets.pods.helm.releases import Releases
+from knarr.ctl.dev.targets.pods.templates import prepare
 from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import run_blocking
 

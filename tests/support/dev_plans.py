@@ -5,9 +5,9 @@ import json
 from contextlib import redirect_stdout
 from pathlib import Path
 
-from knarr.ctl.dev.choice import Selection
-from knarr.ctl.dev.dry_run import print_plan
-from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.dev.display.dry_run import print_plan
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.projects.progress import warn
 
 
 def pod(name: str, *images: str) -> str:

@@ -16,6 +16,9 @@ from knarr.control.api.serialization.decode import ERRORS_MAX, DecodeError, from
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.api.serialization.scalars import JSON, describe
 
+Document = dict[str, Any]
+"""An object as plain data, as a manifest has it."""
+
 _SEPARATORS = re.compile(r"(?:\s+|---(?=\s|$))*")
 """The separators that are allowed between JSON documents."""
 

@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from knarr.control.api.codec import DecodeError, yaml_documents
 from knarr.control.api.kinds import UnknownKind, by_kind
 from knarr.control.api.meta import condition_is
-from knarr.control.api.serialization.documents import Manifest
+from knarr.control.api.serialization.documents import Document, Manifest
 from knarr.control.client import Client
 from knarr.ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version, run_helm
 from knarr.ctl.lib.console.text_files import read_text
@@ -36,8 +36,6 @@ ESTABLISHED_S = 30
 _FINAL_ERROR = re.compile("cluster unreachable|connection refused|error calling lookup|execution error at")
 """The cluster is down, or a template has rejected what it found there. Rendering without it would hide that."""
 _FIRST_TEMPLATE = re.compile(r"^(?=---\n# Source: [^/\n]+/(?:charts/[^/\n]+/)*templates/)", re.MULTILINE)
-
-Document = dict[str, Any]
 
 
 class MissingDependencies(CtlError):

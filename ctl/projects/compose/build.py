@@ -15,9 +15,9 @@ from knarr.ctl.projects.compose.labels import PROJECT, SERVICE
 from knarr.ctl.projects.compose.model import (
     Service,
 )
-from knarr.ctl.projects.compose.progress import report_detail, warn_unsupported_keys
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.compose.supported_keys import UP
+from knarr.ctl.projects.compose.supported_keys import UP, warn_unsupported_keys
+from knarr.ctl.projects.progress import report_detail
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context

@@ -13,6 +13,7 @@ import yaml
 from knarr.control.api.admission.podsecurity import SAFE_SYSCTLS
 from knarr.control.api.defaults import set_defaults
 from knarr.control.api.serialization.decode import DecodeError, from_json
+from knarr.control.api.serialization.documents import Document
 from knarr.control.api.validation import validate
 from knarr.control.commands.yaml_output import is_plain
 from knarr.ctl.client.urls.published import LOCAL_SUFFIX as LOCAL_SUFFIX
@@ -27,6 +28,7 @@ from knarr.ctl.projects.compose.project import RESOURCES, Project, may_be_one_sh
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.compose.security import network_policy, security_context
 from knarr.ctl.projects.compose.supported_keys import CONVERT
+from knarr.ctl.projects.names import object_name
 from knarr.formats.units import duration_s, parse_size
 from knarr.storage.user_files import FileTooLarge, read_file
 
@@ -75,7 +77,7 @@ class Conversion:
 
     def __init__(self, project: Project) -> None:
         self._project = project
-        self.objects: dict[tuple[str, str], Data] = {}
+        self.objects: dict[tuple[str, str], Document] = {}
         """By kind and name."""
         self.notes: list[str] = []
         """What works differently in the cluster."""
@@ -196,7 +198,7 @@ class Conversion:
             "apps/v1", "Deployment", name, spec=spec | {"selector": {"matchLabels": selector}, "template": template}
         )
 
-    def _container(self, name: str, service: Service) -> Data:
+    def _container(self, name: str, service: Service) -> Document:
         command, arguments = (
             [*map(_escape_dollars, words or ())] for words in (service.get("entrypoint"), service.get("command"))
         )
@@ -237,12 +239,12 @@ class Conversion:
             securityContext=numbers | flags | _non_empty(capabilities=_non_empty(**capabilities)),
         )
 
-    def _volumes(self, name: str, service: Service) -> tuple[list[Data], list[Data]]:
+    def _volumes(self, name: str, service: Service) -> tuple[list[Document], list[Document]]:
         """The volumes of the pod, and the mounts of its container."""
-        volumes: Data = {}
-        mounts: list[Data] = []
+        volumes: Document = {}
+        mounts: list[Document] = []
 
-        def mount(key: str, target: str, source: Data, **options: object) -> None:
+        def mount(key: str, target: str, source: Document, **options: object) -> None:
             if any(earlier["mountPath"] == target for earlier in mounts):
                 self.notes.append(f"{name}: omitted: a second mount at {target}")
                 return
@@ -337,8 +339,8 @@ class Conversion:
         if not self._project.is_job(name):
             for alias in dict.fromkeys(filter(None, (name, *aliases))):
                 self._add_alias(name, service, alias)
-        published: Data = {}
-        local: Data = {}
+        published: Document = {}
+        local: Document = {}
         for port in service.get("ports", ()):
             number, protocol = int(port.get("published", "").partition("-")[0] or 0) or port["target"], port["protocol"]
             (published if is_public(port) else local)[service_port_name(protocol, number)] = {
@@ -358,7 +360,7 @@ class Conversion:
                 self._add("v1", "Service", service_name(object_name(name), ports is published), spec=spec)
 
     def _add_alias(self, name: str, service: Service, alias: str) -> None:
-        headless: Data = {"clusterIP": "None", "selector": {"app": object_name(name)}}
+        headless: Document = {"clusterIP": "None", "selector": {"app": object_name(name)}}
         if has_probe(service):  # as in Compose, its name resolves before it is healthy
             headless["publishNotReadyAddresses"] = True
         if self._add("v1", "Service", alias, spec=headless) != alias.lower():
@@ -377,7 +379,7 @@ class Conversion:
             self._add_alias(name, service, hostname)
 
 
-def claim_spec() -> Data:
+def claim_spec() -> Document:
     """The spec of the claim for a volume."""
     return {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}
 
@@ -392,7 +394,7 @@ def _is_declared_one_shot(service: Service) -> bool:
     return may_be_one_shot(service) and restart_policy_of(service)[0] == "no"
 
 
-def _volume_seeders(container: Data, volumes: list[Data]) -> list[Data]:
+def _volume_seeders(container: Document, volumes: list[Document]) -> list[Document]:
     """An init container that copies the image's files into empty volumes inside a mounted directory, as Docker does.
 
     The purpose of such a volume, as /app/node_modules in /app, is to keep these files. Other volumes are left empty,
@@ -422,19 +424,14 @@ def _volume_seeders(container: Data, volumes: list[Data]) -> list[Data]:
     return [seeder]
 
 
-def _non_empty(**fields: object) -> Data:
+def _non_empty(**fields: object) -> Document:
     """The fields that have a value."""
     return {name: value for name, value in fields.items() if value}
 
 
-def _memory_volume(size: int | str | None) -> Data:
+def _memory_volume(size: int | str | None) -> Document:
     """A volume in memory, with a limit if ``size`` is a positive number of bytes."""
     return {"emptyDir": _non_empty(medium="Memory", sizeLimit=_resources({"memory": size}).get("memory"))}
-
-
-def object_name(text: str) -> str:
-    """Convert ``text`` to a name that is valid for every kind."""
-    return re.sub(r"^(?=\d)", "n", re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-"))[:63].rstrip("-") or "x"
 
 
 def _is_address(text: str) -> bool:
@@ -444,7 +441,7 @@ def _is_address(text: str) -> bool:
         return False
 
 
-def validation_errors(manifest: Data) -> str:
+def validation_errors(manifest: Document) -> str:
     """Return the API server's validation errors for a manifest; empty if it is valid."""
     try:
         decoded = from_json(manifest)
@@ -469,13 +466,13 @@ def _seconds(duration: str) -> int:
     return ceil(duration_s(duration))
 
 
-def _resources(amounts: Data) -> Data:
+def _resources(amounts: Data) -> Document:
     size = int(amounts.get("memory") or 0)
     memory = f"{size >> 20}Mi" if not size % (1 << 20) else str(size)
     return _non_empty(cpu=amounts.get("cpus") and f"{round(amounts['cpus'] * 1000)}m", memory=size > 0 and memory)
 
 
-def _probe(health: Healthcheck) -> Data:
+def _probe(health: Healthcheck) -> Document:
     """A health check decides readiness only, because Docker does not restart an unhealthy container either."""
     kind, *words = health.get("test") or ["NONE"]
     if kind == "NONE" or not words or health.get("disable"):

@@ -11,12 +11,14 @@ from pathlib import Path
 from typing import cast
 
 from knarr.control.api.pods.annotations import KEEP_COMPLETED, UNSET_ENV
+from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.urls.published import HOST_PORTS, is_public, service_name, service_port_name
-from knarr.ctl.projects.compose.convert import DOCKER_SOCKET, Conversion, has_probe, object_name
+from knarr.ctl.projects.compose.convert import DOCKER_SOCKET, Conversion, has_probe
 from knarr.ctl.projects.compose.model import Mount, Port, Service
 from knarr.ctl.projects.compose.project import Project, replicas_of, restart_policy_of
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.compose.supported_keys import DEV, REFUSED
+from knarr.ctl.projects.names import object_name
 from knarr.linux.architecture import architecture
 
 DOCKER_GRACE_S = 10
@@ -93,9 +95,9 @@ class LocalConversion(Conversion):
                     f"add a healthcheck to {other}"
                 )
 
-    def _publish(self, name: str, service: Service, workload: Data) -> None:
+    def _publish(self, name: str, service: Service, workload: Document) -> None:
         """Make the published ports host ports, which accept connections whether or not the pod is ready."""
-        host_ports: dict[tuple[str, int, str], Data] = {}
+        host_ports: dict[tuple[str, int, str], Document] = {}
         for port in service.get("ports", ()):
             manifest = self.objects["Service", service_name(object_name(name), is_public(port))]
             manifest["spec"]["publishNotReadyAddresses"] = True

@@ -21,7 +21,7 @@ from typing import Any
 from knarr.formats import units
 
 Data = dict[str, Any]
-"""A mapping whose keys have no type: a file that is still being merged, a manifest, or a body of the Engine API."""
+"""A mapping whose keys have no type: a file that is still being merged, or a body of the Engine API."""
 
 _PORT = re.compile(r"(?:(?:\[?([\da-fA-F:.]*)\]?:)?(\d+(?:-\d+)?)?:)?(\d+)(?:-(\d+))?(?:/(tcp|udp|sctp))?", re.I)
 _DEVICE = ("source", "target", "permissions")

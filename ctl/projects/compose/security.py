@@ -7,24 +7,24 @@ rejected, and a service without external access gets a NetworkPolicy.
 import re
 from collections.abc import Callable
 
+from knarr.control.api.serialization.documents import Document
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.model import (
     Service,
 )
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.compose.schema import Data
 
 _UNCONFINED = re.compile(r"\w+[=:]unconfined|label[=:](disable|type:(spc|container_runtime|unconfined)_t)")
 _DEFAULT_PROFILES = {"seccomp=builtin": "seccompProfile", "apparmor=docker-default": "appArmorProfile"}
 _DNS = {"ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")]}
 
 
-def security_context(name: str, service: Service, on_omitted: Callable[[str], object]) -> Data:
+def security_context(name: str, service: Service, on_omitted: Callable[[str], object]) -> Document:
     """The fields of a container's securityContext for ``security_opt``. Raises CtlError.
 
     ``on_omitted`` is called with each option that only lifts a restriction.
     """
-    context: Data = {}
+    context: Document = {}
     for option in service.get("security_opt", ()):
         key, value = [*re.split("[=:]", option, maxsplit=1), "true"][:2]
         if key == "no-new-privileges":
@@ -41,7 +41,7 @@ def security_context(name: str, service: Service, on_omitted: Callable[[str], ob
     return context
 
 
-def network_policy(project: Project, name: str, label_of: Callable[[str], str]) -> Data | None:
+def network_policy(project: Project, name: str, label_of: Callable[[str], str]) -> Document | None:
     """The spec of a NetworkPolicy for a service with ``network_mode: none`` or only internal networks; otherwise None.
 
     ``label_of`` returns the value of the label ``app`` for a service.

@@ -4,11 +4,12 @@ A table has one string of words for each section of the file. A word is the path
 without list indexes and names: ``networks.aliases``. ``KEY=A|B`` covers only these values.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
 
 from knarr.ctl.projects.compose.schema import FILE
+from knarr.ctl.projects.progress import warn
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -195,3 +196,9 @@ DEV = Support(
     },
 )
 """For ``ctl dev`` on pods. It also accepts the keys whose omission an application cannot notice."""
+
+
+def warn_unsupported_keys(kind: str, name: str, keys: Collection[str]) -> None:
+    """Warn once about the unsupported ``keys`` of a service or resource, if there are any."""
+    if keys:
+        warn(f'{kind} "{name}": ctl compose ignores unsupported keys: {", ".join(keys)}')

@@ -19,9 +19,9 @@ from knarr.ctl.projects.compose.model import (
     HookKind,
     Service,
 )
-from knarr.ctl.projects.compose.progress import report_detail, report_progress
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.engine_requests import exec_body, project_of
+from knarr.ctl.projects.progress import report_detail, report_progress
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerSummary

@@ -11,8 +11,8 @@ from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.client.docker.pull import pull
 from knarr.ctl.lib.console.thread_output import redirect_thread_stdout
 from knarr.ctl.projects.compose.build import build
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.progress import report_progress
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context

@@ -13,8 +13,8 @@ from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.labels import PROJECT
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.engine.containers import Container
+from knarr.ctl.projects.progress import report_progress
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerState

@@ -11,7 +11,6 @@ from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.model import ResourceKind
-from knarr.ctl.projects.compose.progress import report_detail, report_progress, warn
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.engine import engine_requests
@@ -23,6 +22,7 @@ from knarr.ctl.projects.engine.containers import (
     stop_container,
 )
 from knarr.ctl.projects.engine.images import find
+from knarr.ctl.projects.progress import report_detail, report_progress, warn
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Resource

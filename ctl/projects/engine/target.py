@@ -9,13 +9,13 @@ from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.client.docker.streams import execute
 from knarr.ctl.projects.compose.model import Hook
-from knarr.ctl.projects.compose.progress import report_progress
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of, run_hooks, stop_container
 from knarr.ctl.projects.engine.engine_requests import exec_body
 from knarr.ctl.projects.engine.images import ensure_images
 from knarr.ctl.projects.engine.logs import Logs
 from knarr.ctl.projects.engine.up import Up
+from knarr.ctl.projects.progress import report_progress
 from knarr.ctl.projects.watch.loop import NeedsRebuild, Overlays
 from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, copied, removal_commands
 from knarr.ctl.projects.watch.rules import has_sync_rules

@@ -18,9 +18,9 @@ from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.model import Service
-from knarr.ctl.projects.compose.progress import report_detail, report_progress, warn, warn_unsupported_keys
 from knarr.ctl.projects.compose.project import RESOURCES, Project, replicas_of
 from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.supported_keys import warn_unsupported_keys
 from knarr.ctl.projects.engine import engine_requests
 from knarr.ctl.projects.engine.conditions import COMPLETED, RUNNING_OR_HEALTHY, STARTED, Wait
 from knarr.ctl.projects.engine.containers import (
@@ -33,6 +33,7 @@ from knarr.ctl.projects.engine.containers import (
     stop_container,
 )
 from knarr.ctl.projects.engine.resources import apply_change, plan_changes
+from knarr.ctl.projects.progress import report_detail, report_progress, warn
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ImageDetails

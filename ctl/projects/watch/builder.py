@@ -22,8 +22,8 @@ from knarr.ctl.lib.console.thread_output import LineWriter, redirect_thread_stdo
 from knarr.ctl.lib.errors import explain
 from knarr.ctl.projects.compose.build import build
 from knarr.ctl.projects.compose.build_order import bases_of, full_name, in_build_order, sharing_build, with_dependents
-from knarr.ctl.projects.compose.progress import report_progress, warn
 from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.extension import Extension
 from knarr.ctl.projects.watch.images import Image, Images, draft_name
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import watchfiles
 
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.rules import Rule
 
 QUIET_MS = 20

@@ -29,8 +29,8 @@ from typing import NamedTuple, Protocol
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError, explain
 from knarr.ctl.projects.compose.model import Hook
-from knarr.ctl.projects.compose.progress import report_progress, warn
 from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.builder import Builder
 from knarr.ctl.projects.watch.dependencies import awaited_build, users_of
 from knarr.ctl.projects.watch.extension import Extension

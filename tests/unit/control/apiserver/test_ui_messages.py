@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from knarr.control.apiserver import ui
-from knarr.ctl.dev.status import ServiceStatus, to_document
+from knarr.ctl.dev.targets.status import ServiceStatus, to_document
 from knarr.ctl.projects.watch.builder import Build
 from tests.support import crash_loops
 

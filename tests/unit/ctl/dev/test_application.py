@@ -10,11 +10,12 @@ import pytest
 from knarr.control.api.kinds import KNOWN
 from knarr.control.api.serialization.documents import from_json
 from knarr.control.client import errors
-from knarr.ctl.dev.application import Selection, load_application
 from knarr.ctl.dev.command import _exclusive
-from knarr.ctl.dev.objects import Objects
-from knarr.ctl.dev.report import Reporter, exposed_objects
-from knarr.ctl.dev.workloads import PROJECT, Version, prepare
+from knarr.ctl.dev.project.application import Selection, load_application
+from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.report import Reporter, exposed_objects
+from knarr.ctl.dev.targets.pods.templates import Version, prepare
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.build_order import in_build_order, sharing_build, with_dependents
 from knarr.ctl.projects.watch.files import Index
@@ -253,7 +254,7 @@ async def test_an_operators_sample_waits_for_its_webhook(operator, monkeypatch):
                 raise self.failure
             return await super().create(obj)
 
-    monkeypatch.setattr("knarr.ctl.dev.objects.RETRY_S", 0)
+    monkeypatch.setattr("knarr.ctl.dev.targets.pods.objects.objects.RETRY_S", 0)
     assert [*operator.services_by_image] == ["controller"]
     assert [workload.key.name for workload in prepare(operator.documents, "p", operator.service_of, {})] == ["manager"]
     assert not [*exposed_objects(operator.documents)]

@@ -7,7 +7,7 @@ import sys
 import pytest
 from support.dev_plans import deployed, plan_of, pod, write
 
-from knarr.ctl.dev.choice import Selection, choose_files
+from knarr.ctl.dev.project.choice import Selection, choose_files
 from knarr.ctl.lib.errors import CtlError
 
 COMPOSE = "services: {web: {image: web, ports: ['8080:80']}}"

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.dev.existing import find_engine
-from knarr.ctl.dev.origin import Origin
+from knarr.ctl.dev.targets.existing import find_engine
+from knarr.ctl.dev.targets.origin import Origin
 from knarr.ctl.lib.errors import CtlError
 
 

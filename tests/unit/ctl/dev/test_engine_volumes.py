@@ -5,9 +5,9 @@ import json
 import pytest
 from support.memory_engine import MemoryEngine
 
-from knarr.ctl.dev.engine.decisions import MOUNT, TRANSFER, has_only_packages, is_deleted_by_down
-from knarr.ctl.dev.engine.resources import LabeledUp, Resources
-from knarr.ctl.dev.origin import Origin
+from knarr.ctl.dev.targets.engine.decisions import MOUNT, TRANSFER, has_only_packages, is_deleted_by_down
+from knarr.ctl.dev.targets.engine.resources import LabeledUp, Resources
+from knarr.ctl.dev.targets.origin import Origin
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.labels import IMAGE
 from knarr.ctl.projects.compose.loader import Options, load

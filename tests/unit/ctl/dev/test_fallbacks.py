@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.dev.application import Selection, load_application
+from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings, write_settings
 from knarr.ctl.projects.build.base_images import _download
 from knarr.ctl.projects.build.named_contexts import is_image
 from knarr.ctl.projects.compose.loader import Options, load
-from knarr.ctl.projects.compose.progress import warn
+from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.files import EVERYTHING, Index
 from knarr.ctl.projects.watch.images import Images
 from knarr.ctl.projects.watch.rules import Rule

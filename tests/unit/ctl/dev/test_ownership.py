@@ -15,13 +15,13 @@ from support.memory_cluster import MemoryCluster
 from support.memory_engine import MemoryEngine
 
 from knarr.ctl.client.objects.manifests import Kustomization
-from knarr.ctl.dev.choice import Selection
-from knarr.ctl.dev.engine.resources import LabeledUp, Resources
-from knarr.ctl.dev.objects import Objects
-from knarr.ctl.dev.origin import Identity, Origin, project_id, read_identity
-from knarr.ctl.dev.ownership import Mark, Verdict, decide, format_choice, plan_takeover
-from knarr.ctl.dev.takeover import settle_ownership
-from knarr.ctl.dev.workloads import key_of
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.documents import key_of
+from knarr.ctl.dev.targets.engine.resources import LabeledUp, Resources
+from knarr.ctl.dev.targets.origin import Identity, Origin, project_id, read_identity
+from knarr.ctl.dev.targets.ownership import Mark, Verdict, decide, format_choice, plan_takeover
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.takeover import settle_ownership
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet

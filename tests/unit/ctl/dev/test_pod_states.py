@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from knarr.ctl.dev.report import Reporter
-from knarr.ctl.dev.start_order import has_failed
-from knarr.ctl.dev.workloads import prepare
+from knarr.ctl.dev.targets.pods.report import Reporter
+from knarr.ctl.dev.targets.pods.templates import prepare
+from knarr.ctl.dev.targets.start_order import has_failed
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod
 

@@ -12,12 +12,12 @@ from support.memory_cluster import MemoryCluster
 from knarr.control.api.serialization.decode import from_json
 from knarr.ctl.client.helm.history import RELEASE_NAME, RELEASE_NAMESPACE, History, record_of
 from knarr.ctl.client.objects.charts import DELETE_POLICY, HOOK, NO_CLUSTER, Release
-from knarr.ctl.dev.helm import ownership
-from knarr.ctl.dev.helm.decisions import Action, hooks_that_ran, is_of_release, plan_object
-from knarr.ctl.dev.helm.rendered import objects_of
-from knarr.ctl.dev.helm.revision import Request, prepare_revision
-from knarr.ctl.dev.objects import RESOURCE_POLICY, Objects
-from knarr.ctl.dev.workloads import CHART, PROJECT, key_of
+from knarr.ctl.dev.project.documents import CHART, PROJECT, key_of
+from knarr.ctl.dev.targets.pods.helm import ownership
+from knarr.ctl.dev.targets.pods.helm.decisions import Action, hooks_that_ran, is_of_release, plan_object
+from knarr.ctl.dev.targets.pods.helm.rendered import objects_of
+from knarr.ctl.dev.targets.pods.helm.revision import Request, prepare_revision
+from knarr.ctl.dev.targets.pods.objects.objects import RESOURCE_POLICY, Objects
 from knarr.ctl.lib.errors import CtlError
 
 CLAIM, RELEASE = "PersistentVolumeClaim", {RELEASE_NAMESPACE: "n", RELEASE_NAME: "shop"}
@@ -124,7 +124,7 @@ async def prepare(monkeypatch, cluster, render):
         hooks = [item for item in render() if HOOK in item["metadata"]["annotations"]]
         return record([item for item in render() if HOOK not in item["metadata"]["annotations"]], hooks) | {"chart": {}}
 
-    monkeypatch.setattr("knarr.ctl.dev.helm.revision.render", rendered)
+    monkeypatch.setattr("knarr.ctl.dev.targets.pods.helm.revision.render", rendered)
     request = Request(Release(NO_CLUSTER, "n", "shop", chart="chart"), "1", render(), (), (), lambda documents: [])
     return (await prepare_revision(cluster, Objects(cluster, "p"), request)).documents
 

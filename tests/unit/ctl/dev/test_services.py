@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from knarr.control.insight.docker_subject import Container
-from knarr.ctl.dev.engine.report import Reporter, state_of
-from knarr.ctl.dev.placement import Presence, choose_placement
+from knarr.ctl.dev.plan.placement import Presence, choose_placement
+from knarr.ctl.dev.targets.engine.report import Reporter, state_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.watch.dependencies import awaited_build

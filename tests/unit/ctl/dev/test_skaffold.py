@@ -7,9 +7,9 @@ import pytest
 import yaml
 from support.dev_plans import deployed, plan_of, pod, write
 
-from knarr.ctl.dev.application import load_application
-from knarr.ctl.dev.choice import Selection
-from knarr.ctl.dev.skaffold.sync import is_used, sync_targets
+from knarr.ctl.dev.project.application import load_application
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.skaffold.sync import is_used, sync_targets
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.build.inputs import read_inputs
 

@@ -1,0 +1,1 @@
+"""Step 1: reads the project, and finds the objects to deploy and the images to build. Changes nothing in a cluster."""

@@ -1,0 +1,91 @@
+"""Previews the Helm releases of an application, to find their images, and lists the files to watch for them."""
+
+import json
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+
+from knarr.control.api.codec import DecodeError, from_json
+from knarr.control.api.serialization.documents import Document
+from knarr.ctl.client.helm.program import HelmError, run_helm
+from knarr.ctl.client.objects.charts import (
+    CHART_FILE,
+    NO_CLUSTER,
+    MissingDependencies,
+    Preview,
+    Release,
+    in_namespace,
+    is_chart,
+    preview,
+    with_name,
+)
+from knarr.ctl.client.objects.manifests import Rendered, read_manifests
+from knarr.ctl.dev.project.documents import CHART, add_metadata, key_of
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.watch.rules import ALL_FILES
+
+CHART_FILES = (CHART_FILE, "Chart.lock", "values.yaml", "values.schema.json", ".helmignore")
+CHART_SUBDIRECTORIES = ("templates", "charts", "crds", "files")
+
+
+def read_releases(releases: Sequence[Release], sources: set[Path]) -> tuple[list[Document], list[Release]]:
+    """The objects of all releases, and the releases with their names. Raises CtlError.
+
+    The objects of crds/ do not get ``CHART``. They are applied like manifests, because an upgrade ignores them.
+    """
+    sources.update(path for release in releases for path in _sources(release))
+    named = [*map(with_name, releases)]
+    documents: list[Document] = []
+    for number, release in enumerate(named, 1):
+        if any((other.namespace, other.name) == (release.namespace, release.name) for other in named[number:]):
+            fail(f"two Helm releases are named {release.name}: omit --release, or give each chart its own name")
+        definitions, objects = _preview_with_dependencies(release)
+        if definitions:
+            text = Rendered(f"the CRDs of {release.chart}", "\n".join(map(json.dumps, definitions)))
+            documents += [manifest.known_fields() for manifest in read_manifests([text], validation="warn")]
+        require_types(objects, release)
+        objects = in_namespace(objects, release.namespace)  # helm reports unknown kinds
+        for document in objects:
+            add_metadata(document, "annotations", CHART, str(number))
+        documents += objects
+    return documents, named
+
+
+def require_types(documents: Sequence[Document], release: Release) -> None:
+    """Raise CtlError if a field of an object of a known kind has the wrong type."""
+    for document in in_namespace(documents, release.namespace):
+        try:
+            from_json(document, unknown=[])
+        except DecodeError as err:
+            fail(f"error validating {key_of(document)} of the chart {release.chart}: {err}")
+
+
+def _preview_with_dependencies(release: Release) -> Preview:
+    try:
+        return preview(release)
+    except MissingDependencies:
+        if release.kubeconfig == NO_CLUSTER or not Path(release.chart).is_dir():  # a dry run changes no files
+            raise
+    command = f"helm dependency build {shlex.quote(release.chart)}"
+    report_progress(f"Running: {command}")
+    try:
+        run_helm(["dependency", "build", "--", release.chart], release.kubeconfig)
+    except HelmError as err:
+        fail(f"the dependencies of {release.chart} are missing: {err}\nFix that, and run: {command}")
+    return preview(release)
+
+
+def _sources(release: Release) -> list[Path]:
+    files = release.files()
+    return files + _chart_sources(Path(release.chart)) if is_chart(Path(release.chart)) else files
+
+
+def _chart_sources(chart: Path) -> list[Path]:
+    """Templates can read any file of a chart. But if it shares its directory with the code, that must not reload it."""
+    if chart.is_file():
+        return [chart]
+    if Path.cwd().is_relative_to(chart.resolve()) or find_dockerfile(chart, None).is_file():
+        return [*(chart / name for name in CHART_FILES), *(chart / name / ALL_FILES for name in CHART_SUBDIRECTORIES)]
+    return [chart / ALL_FILES]

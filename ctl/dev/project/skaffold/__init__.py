@@ -1,0 +1,1 @@
+"""Reads skaffold.yaml."""

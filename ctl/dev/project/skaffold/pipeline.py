@@ -1,0 +1,100 @@
+"""What a Skaffold configuration does besides building and deploying: its hooks and port forwards. Pure."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from knarr.control.api.serialization.documents import Document
+from knarr.ctl.dev.project.skaffold.artifacts import Artifact
+from knarr.ctl.dev.project.skaffold.config import Config, Module
+from knarr.ctl.lib.errors import fail
+
+FORWARDED_KINDS = (
+    "service",
+    "pod",
+    "deployment",
+    "statefulset",
+    "daemonset",
+    "replicaset",
+    "replicationcontroller",
+    "job",
+)
+
+
+class Hook(NamedTuple):
+    """A command for a ``phase`` such as "before build". ``service`` is empty unless it belongs to an artifact."""
+
+    phase: str
+    service: str
+    command: tuple[str, ...]
+    directory: Path | None
+    """None if it runs in containers."""
+    pod_pattern: str = "*"
+    container_pattern: str = "*"
+
+
+class Forward(NamedTuple):
+    """An item of ``portForward``. ``local_port`` is 0 for any port."""
+
+    resource: str
+    namespace: str
+    port: int | str
+    address: str
+    local_port: int
+
+
+@dataclass(frozen=True)
+class Pipeline:
+    """A configuration, with its artifacts by service."""
+
+    config: Config
+    artifacts: dict[str, Artifact]
+    hooks: list[Hook]
+    forwards: list[Forward]
+
+    def hooks_of(self, phase: str, service: str = "") -> list[Hook]:
+        """The hooks of one phase, in order."""
+        return [hook for hook in self.hooks if (hook.phase, hook.service) == (phase, service)]
+
+
+def pipeline_of(config: Config, artifacts: dict[str, Artifact]) -> Pipeline:
+    """Collect the hooks and port forwards. Raises CtlError."""
+    hooks: list[Hook] = []
+    for module in config.modules:
+        hooks += _hooks(module.section("manifests"), "render", "", module)
+        hooks += _hooks(module.section("build"), "build", "", module)
+        for deployer in module.section("deploy").values():
+            hooks += _hooks(deployer, "deploy", "", module)
+    for name, artifact in artifacts.items():
+        hooks += _hooks(artifact.data, "build", name, artifact.module)
+        hooks += _hooks(artifact.data.get("sync", {}), "sync", name, artifact.module)
+    forwards = (
+        _forward(item, module, config) for module in config.modules for item in module.data.get("portForward", ())
+    )
+    return Pipeline(config, artifacts, hooks, [*dict.fromkeys(forwards)])
+
+
+def _hooks(section: Document, step: str, service: str, module: Module) -> Iterator[Hook]:
+    for time, items in section.get("hooks", {}).items():
+        for item in filter(None, items):
+            hook = item.get("host") or item.get("container") or item
+            directory = None if "container" in item else module.directory / hook.get("dir", "")
+            if "linux" in (hook.get("os") or ["linux"]):
+                patterns = hook.get("podName") or "*", hook.get("containerName") or "*"
+                yield Hook(f"{time} {step}", service, tuple(hook["command"]), directory, *patterns)
+
+
+def _forward(item: Document, module: Module, config: Config) -> Forward:
+    kind, name = item["resourceType"].lower(), config.expand(item["resourceName"])
+    where = f"{module.file}: the port forward to {name}"
+    if kind not in FORWARDED_KINDS:
+        fail(f"{where} has the resourceType {kind}: use one of {', '.join(FORWARDED_KINDS)}")
+    port = int(item["port"]) if item["port"].isdecimal() else item["port"]
+    number, local = port if isinstance(port, int) else 0, item.get("localPort", "0")
+    if not local.isdecimal() or port == 0 or max(int(local), number) > 65535:
+        fail(f"{where} needs ports between 1 and 65535")
+    address = item.get("address", "").replace("localhost", "") or "127.0.0.1"
+    namespace = config.expand(item.get("namespace", ""))
+    # A port below 1024 is not the default for the local one, because listening on it usually needs root.
+    return Forward(f"{kind}/{name}", namespace, port, address, int(local) or (number if number >= 1024 else 0))

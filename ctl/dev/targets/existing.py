@@ -1,0 +1,105 @@
+"""Finds where a project exists already, and runs a command in one of its services."""
+
+import io
+import os
+from collections.abc import Sequence
+from contextlib import redirect_stderr, suppress
+from pathlib import Path
+from typing import Any
+
+from knarr.control.client import Client
+from knarr.ctl.client.command import run_in_loop
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.docker.engine import connect
+from knarr.ctl.client.docker.streams import execute
+from knarr.ctl.dev.plan.placement import Presence
+from knarr.ctl.dev.project.application import load_compose_project
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.targets.engine.resources import Resources
+from knarr.ctl.dev.targets.engine.target import find_service
+from knarr.ctl.dev.targets.origin import Origin, project_id
+from knarr.ctl.dev.targets.pods.tracker import main_container, workload_name
+from knarr.ctl.lib.console.streams import exec_in
+from knarr.ctl.lib.errors import CtlError, Failure, fail
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.names import object_name
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
+from knarr.rpc.blocking_client import run_blocking
+
+PART_OF = "app.kubernetes.io/part-of"
+
+
+def find_engine(context: Context, origin: Origin) -> Resources | None:
+    """The project's resources on the engine. None if that stores nothing, so that it need not start."""
+    directories = (context.layout.state_dir / name for name in ("containers", "volumes", "networks"))
+    # 'ctl up' creates these directories, so only their entries show that the engine was used.
+    is_used = any(directory.is_dir() and any(directory.iterdir()) for directory in directories)
+    return Resources(connect(context), origin) if is_used else None
+
+
+def find_project(selection: Selection) -> Project | None:
+    """The Compose project, if its files can be read. What exists already can be used and removed without them."""
+    with suppress(CtlError, OSError), redirect_stderr(io.StringIO()):
+        return load_compose_project(selection, Path.cwd(), set())
+    return None
+
+
+def presence_on_pods(client: Client, origin: Origin, project: Project) -> Presence:
+    """How much of a project the cluster has, also from ``ctl compose convert``."""
+
+    def is_own(obj: Any) -> bool:
+        labels = obj.metadata.labels
+        if PROJECT in labels:
+            return bool(labels[PROJECT] == project_id(*origin))
+        return bool(labels.get(PART_OF) == object_name(project.name))
+
+    def find(kind: Any) -> list[Any]:
+        objects = run_blocking(client.list(kind, origin.namespace)).items
+        return [obj for obj in objects if is_own(obj) and not obj.metadata.HasField("deletionTimestamp")]
+
+    workloads = [*find(Deployment), *find(Job)]
+    if any(PROJECT in obj.metadata.labels for obj in workloads):
+        return Presence.DEPLOYED
+    return Presence.DATA if workloads or find(PersistentVolumeClaim) else Presence.NOTHING
+
+
+def run_in_service(
+    context: Context, client: Client, origin: Origin, selection: Selection, name: str, command: Sequence[str]
+) -> None:
+    """Run a command in a running container of a service, with ctl's streams. Raises Failure with its exit code."""
+    tty = os.isatty(0) and os.isatty(1)
+    pods = run_blocking(client.list(Pod, label_selector=f"{PROJECT}={project_id(*origin)}")).items
+    pods = [pod for pod in pods if not pod.metadata.HasField("deletionTimestamp")]
+    engine, project = find_engine(context, origin), find_project(selection)
+    containers = engine.containers() if engine else []
+    if engine and project and not pods:
+        containers += engine.composed(project)
+    if not containers and not pods:
+        fail(
+            f"this directory's application is not running in the namespace {origin.namespace}: start it with 'ctl dev'"
+        )
+    known = {container.service for container in containers} or {*map(workload_name, pods)}
+    known |= {*map(str if containers else object_name, project.services if project else ())}
+    name = find_service(name, known)
+    for container in containers:
+        if engine and container.service == name and container.summary["State"] == "running":
+            config = {"Cmd": [*command], "Tty": tty, "AttachStdin": True}
+            raise Failure(execute(engine.client, container.id, config))
+    running = [pod for pod in pods if workload_name(pod) == name and _is_running(pod)]
+    if not running:
+        fail(f"the service {name} has no running container: 'ctl dev' starts it, or shows why it cannot")
+    # During a rollout, the older pods still run the previous version.
+    newest = max(running, key=lambda pod: pod.metadata.creationTimestamp.seconds)
+
+    async def run(client: Client) -> None:
+        raise Failure(await exec_in(client, newest, main_container(newest), [*command], True, tty))
+
+    run_in_loop(context, run)
+
+
+def _is_running(pod: Pod) -> bool:
+    statuses = pod.status.containerStatuses
+    return any(status.name == main_container(pod) and status.state.HasField("running") for status in statuses)

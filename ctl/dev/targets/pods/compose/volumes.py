@@ -1,0 +1,100 @@
+"""Applies ``continuity.py`` to the workloads of a Compose project, once their images are known.
+
+A pod of knarr 0.2 has the data of its unnamed volumes in itself, and new claims would replace it. So its workload stays
+as it is until it changes for another reason. So does a Job, which would run again.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from knarr.control.api.pods.annotations import FILL_VOLUMES
+from knarr.control.api.serialization.documents import Document
+from knarr.ctl.dev.project.documents import key_of, template_of
+from knarr.ctl.dev.targets.pods.compose import continuity
+from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
+from knarr.ctl.dev.targets.pods.templates import REVISION, Version, Workload
+from knarr.ctl.projects.compose.local import lost_data_note
+from knarr.ctl.projects.compose.project import Project, replicas_of
+from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.progress import warn
+
+
+class ServiceVolumes:
+    """Before each apply, call ``add_to``, compute the revisions, and then call ``find_blocked``."""
+
+    def __init__(self, images: ImageConfigs, keeps_id: bool) -> None:
+        self._images, self._keeps_id = images, keeps_id
+        self._old_revisions: dict[str, str] = {}
+        """Of the workloads that 0.2 has deployed, by name."""
+        self._missing: dict[str, str] = {}
+        """The image of each workload that was applied without knowing it."""
+        self._blocked: dict[str, str] = {}
+        self._first_images: dict[str, Document] = {}
+
+    def observe(self, name: str, annotations: Mapping[str, str]) -> None:
+        """Take note of the annotations that an existing workload gives its pods."""
+        if FILL_VOLUMES not in annotations:
+            self._old_revisions[name] = annotations.get(REVISION, "")
+
+    def add_to(self, documents: list[Document], project: Project, versions: Mapping[str, Version]) -> None:
+        """Change the workloads in place, and add their claims. Raises CtlError."""
+        workloads = {key_of(item).name: item for item in documents if template_of(item)}
+        built = {project.image_of(name) for name, service in project.services.items() if "build" in service}
+        self._missing = {}
+        for name, service in project.services.items():
+            if not (workload := workloads.get(object_name(name))):
+                continue
+            reference = versions[name].image if name in versions else project.image_of(name)
+            if not (image := self._images.find(reference)) and project.image_of(name) not in built:
+                self._missing[object_name(name)] = reference
+                if service.get("pull_policy") != "never":
+                    self._images.pull(reference)
+            documents[:0] = self._change(project, name, workload, image)
+
+    def find_blocked(self, workloads: Sequence[Workload]) -> dict[str, str]:
+        """The workloads that must not start as they are, each with the reason."""
+        pulled = {name: image for name, image in self._missing.items() if self._images.is_pulling(image)}
+        self._blocked = {name: f"waiting for the image {image} to be pulled" for name, image in pulled.items()}
+        for workload in workloads:
+            name = workload.key.name
+            is_changed = self._old_revisions.get(name, workload.revision) != workload.revision
+            if is_changed:
+                del self._old_revisions[name]
+            if is_changed or (name in self._missing and self._images.find(self._missing[name])):
+                self._blocked[name] = "waiting for its volumes"
+        return self._blocked
+
+    def needs_apply(self) -> bool:
+        """Whether a workload is no longer blocked, or its image has appeared. Raises CtlError."""
+        is_over = any(not self._images.is_pulling(self._missing.get(name, "")) for name in self._blocked)
+        return is_over or any(map(self._images.find, self._missing.values()))
+
+    def _change(self, project: Project, name: str, workload: Document, image: Document) -> list[Document]:
+        """Returns the new claims of the workload."""
+        service = project.services[name]
+        paths = continuity.unnamed_volumes(service, workload, image)
+        if replicas_of(service) > 1:
+            for path in paths:
+                warn(lost_data_note(name, path))
+            paths = []
+        if object_name(name) in self._old_revisions and (paths or not image or workload["kind"] == "Job"):
+            if paths and workload["kind"] != "Job":
+                warn(
+                    f"{name}: an earlier version of knarr started it without a claim for {', '.join(paths)}, so that "
+                    "data is lost when the service next changes: export what you need. Later data is kept"
+                )
+            return []
+        self._old_revisions.pop(object_name(name), None)
+        claims = [continuity.add_claim(workload, path) for path in paths]
+        continuity.fill_volumes(service, workload, paths)
+        if self._keeps_id:
+            continuity.remove_seeder(workload)
+        # Keeping the address means stopping the old pod first. That only pays off if another service may use it.
+        if len(project.services | project.inactive) > 1:
+            continuity.keep_address(workload)
+        if image and "build" in service and self._first_images.setdefault(name, image) != image:
+            for path in continuity.hidden_copies(workload, image):
+                warn(
+                    f"{name}: as in Compose, the volume at {path} hides the files that a rebuild copies there: "
+                    "to update them, add a sync rule or remove the volume"
+                )
+        return claims

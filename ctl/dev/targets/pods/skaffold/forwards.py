@@ -1,0 +1,93 @@
+"""Serves the port forwards of a configuration. Each connection looks up its pod, so a port survives rebuilds."""
+
+import asyncio
+import errno
+import os
+import time
+from collections.abc import Collection, Mapping
+from contextlib import closing, suppress
+from functools import partial
+from typing import NamedTuple
+
+import grpc
+
+from knarr.control.client import Client, errors
+from knarr.ctl.client.objects.forwarding import find_port, service_of, splice
+from knarr.ctl.client.objects.pods import resolve_pod
+from knarr.ctl.dev.project.skaffold.pipeline import Forward
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.progress import report_progress, warn
+from knarr.protos.k8s.core_v1_pb2 import Pod
+
+PORTS_TRIED = 10
+POD_TIMEOUT_S = 15.0
+"""A connection waits for a running pod, because it may arrive while the pod is being replaced."""
+RETRY_S = 0.2
+
+
+class _Listener(NamedTuple):
+    server: asyncio.Server
+    url: str
+
+
+class Forwarder:
+    """The listeners. Only ``urls`` may be used outside the client's event loop."""
+
+    def __init__(self) -> None:
+        self._listeners: dict[Forward, _Listener] = {}
+
+    @property
+    def urls(self) -> Mapping[Forward, str]:
+        """Where each forward listens."""
+        return {forward: listener.url for forward, listener in self._listeners.items()}
+
+    async def update(self, forwards: Collection[Forward], client: Client) -> None:
+        """Listen for exactly these forwards. Raises CtlError."""
+        for forward in self._listeners.keys() - {*forwards}:
+            self._listeners.pop(forward).server.close()
+        for forward in (forward for forward in forwards if forward not in self._listeners):
+            server = await _listen(client, forward, {other.local_port for other in forwards})
+            host, port = server.sockets[0].getsockname()[:2]
+            if forward.local_port not in (0, port):
+                warn(f"port {forward.local_port} is not available, so {forward.resource} gets port {port}")
+            host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
+            url = f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
+            self._listeners[forward] = _Listener(server, url)
+            report_progress(f"Forwarding {url} to port {forward.port} of {forward.resource}")
+
+
+async def _listen(client: Client, forward: Forward, reserved: Collection[int]) -> asyncio.Server:
+    """Take the requested port, else one of the next, else any."""
+    following = range(forward.local_port + 1, min(forward.local_port + PORTS_TRIED, 65536))
+    # A fallback must not take the port that a later forward has requested.
+    for port in (forward.local_port, *(port for port in following if port not in reserved), 0):
+        try:
+            return await asyncio.start_server(partial(_serve, client, forward), forward.address, port)
+        except OSError as err:
+            cause = os.strerror(err.errno) if err.errno and err.errno > 0 else str(err)
+            if err.errno not in (errno.EADDRINUSE, errno.EACCES):
+                break
+    fail(f"cannot listen on {forward.address} for {forward.resource} ({cause}): correct the address in portForward")
+
+
+async def _serve(client: Client, forward: Forward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """A connection that breaks is not reported, because every rebuild breaks some."""
+    with closing(writer), suppress(OSError, grpc.aio.AioRpcError, errors.ApiError, asyncio.InvalidStateError):
+        try:
+            pod = await _running_pod(client, forward)
+            _, port = find_port(forward.port, pod, await service_of(client, forward.resource, forward.namespace))
+        except (CtlError, errors.ApiError) as err:
+            return report_progress(f"Cannot forward a connection to {forward.resource}: {err}")
+        await splice(client.port_forward(), pod, port, reader, writer)
+
+
+async def _running_pod(client: Client, forward: Forward) -> Pod:
+    """Wait while the pod is being replaced. Raises CtlError and ApiError."""
+    deadline = time.monotonic() + POD_TIMEOUT_S
+    while time.monotonic() < deadline:
+        with suppress(CtlError, errors.NotFound):
+            pod = await resolve_pod(client, forward.resource, forward.namespace)
+            if pod.status.phase == "Running" and not pod.metadata.HasField("deletionTimestamp"):
+                return pod
+        await asyncio.sleep(RETRY_S)
+    fail(f"it has no running pod in namespace {forward.namespace}")

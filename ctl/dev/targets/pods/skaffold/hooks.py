@@ -1,0 +1,108 @@
+"""Runs hooks on the host, and recognizes the files that they write.
+
+A hook that writes a watched file would start its own step again, without end. So a change is dropped if the file's
+status change time lies within a run of a hook, and
+
+- the hook precedes the step that reads the file, so that the step has the change anyway; or
+- the file also changed during the previous run of that hook. A single change may be the user's.
+"""
+
+import math
+import os
+import shlex
+import subprocess
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from knarr.ctl.dev.project.discovery.files import is_skaffold_file
+from knarr.ctl.dev.project.skaffold.pipeline import Hook
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.progress import warn
+from knarr.ctl.projects.watch.files import Change
+
+CLOCK_REALTIME_COARSE = 5
+"""The clock of file times, which lags behind the usual one."""
+RUNS_KEPT = 3
+"""A file's change is attributed to a hook by its time, and may be noticed only after the hook has run again."""
+
+
+@dataclass
+class _Run:
+    earlier_paths: set[Path]
+    started_ns: int = field(default_factory=lambda: time.clock_gettime_ns(CLOCK_REALTIME_COARSE))
+    ended_ns: float = math.inf
+    paths: set[Path] = field(default_factory=set)
+
+
+class HostHooks:
+    """``run`` may be called from the threads of builds."""
+
+    def __init__(self) -> None:
+        self._runs: dict[Hook, deque[_Run]] = {}
+        self._processes: set[subprocess.Popen[bytes]] = set()
+
+    def run(self, hook: Hook, environment: Mapping[str, str], log: Callable[[str], object]) -> None:
+        """Run a hook, and log its output. Raises CtlError if it fails."""
+        runs = self._runs.setdefault(hook, deque(maxlen=RUNS_KEPT))
+        runs.append(run := _Run(runs[-1].paths if runs else set()))
+        name = f"the hook {hook.phase} ({shlex.join(hook.command)})"
+        try:
+            code, last_line = self._execute(hook, environment, log)
+            if code:
+                fail(f"{name} exited with code {code}{last_line and f': {last_line}'}")
+        except OSError as err:
+            fail(f"cannot run {name}: {err.filename}: {err.strerror}")
+        finally:
+            run.ended_ns = time.time_ns()
+
+    def _execute(self, hook: Hook, environment: Mapping[str, str], log: Callable[[str], object]) -> tuple[int, str]:
+        text = ""
+        with subprocess.Popen(
+            hook.command,
+            cwd=hook.directory,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        ) as process:
+            self._processes.add(process)
+            for line in process.stdout or ():
+                log(text := line.decode(errors="replace").rstrip())
+        self._processes.discard(process)
+        return process.returncode, text
+
+    def has_written(self, change: Change) -> bool:
+        """Whether a change is the work of a hook, and should be dropped."""
+        if not change.rule.service and is_skaffold_file(change.path):  # it is read before any hook runs
+            return False
+        changed_ns, service = _time_of(change), change.rule.service
+        for hook, runs in self._runs.copy().items():
+            for run in (run for run in runs.copy() if run.started_ns <= changed_ns <= run.ended_ns):
+                run.paths.add(change.path)
+                if hook.phase == "before render" or (service and hook[:2] == ("before build", service)):
+                    return True
+                if change.path in run.earlier_paths:
+                    warn(f"changes of {os.path.relpath(change.path)} during the hook {hook.phase} are ignored")
+                    return True
+        return False
+
+    def close(self) -> None:
+        """Terminate the hooks that are still running."""
+        for process in self._processes.copy():
+            process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(2)
+
+
+def _time_of(change: Change) -> int:
+    """For a deleted file, that is when its directory has changed."""
+    if change.new and change.new.changed_ns:
+        return change.new.changed_ns
+    for path in (change.path, *change.path.parents):
+        with suppress(OSError):
+            return path.lstat().st_ctime_ns
+    return 0

@@ -1,0 +1,74 @@
+"""Starts the workloads of a Compose project in the order of ``depends_on``.
+
+A new revision whose dependencies do not meet their conditions is applied on hold: a Deployment is paused, and a Job is
+suspended. The pods of the previous revision keep running meanwhile. A revision that has started is never held again,
+so pods that are replaced later do not wait, and do not need ``ctl dev``. That is also how Docker restarts containers.
+"""
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from graphlib import TopologicalSorter
+
+from knarr.control.api import meta
+from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.names import object_name
+from knarr.formats.units import duration_s
+from knarr.protos.k8s.core_v1_pb2 import Pod
+
+HOLD_FIELDS = {"Deployment": "paused", "Job": "suspend"}
+HEALTHY, COMPLETED = "service_healthy", "service_completed_successfully"
+GOALS = {HEALTHY: "to be healthy", COMPLETED: "to complete"}
+
+
+def find_waiting(
+    project: Project,
+    has_started: Callable[[str], bool],
+    meets: Callable[[str, str, bool], bool],
+    blocked: Mapping[str, str] | None = None,
+) -> dict[str, str]:
+    """The workloads that must wait, each with the reason. Pure.
+
+    Args:
+        project: the selected services.
+        has_started: whether the current revision of a service was released earlier.
+        meets: for a service, a condition and whether it is required: whether the wait is over.
+        blocked: the workloads that wait for something else, each with the reason.
+    """
+    services, waiting = project.services, dict(blocked or {})
+    graph = {name: service.get("depends_on", {}).keys() & services.keys() for name, service in services.items()}
+    for name in TopologicalSorter(graph).static_order():
+        unmet = [
+            f"{other} {GOALS.get(use['condition'], 'to start')}"
+            for other, use in services[name].get("depends_on", {}).items()
+            if other in services
+            and (object_name(other) in waiting or not meets(other, use["condition"], use["required"]))
+        ]
+        if unmet and not has_started(name):
+            waiting[object_name(name)] = f"waiting for {', '.join(unmet)}"
+    return waiting
+
+
+def meets_condition(pods: Sequence[Pod], replicas: int, condition: str) -> bool:
+    """Whether the pods of a service's current revision meet a condition of ``depends_on``. Pure."""
+    checks: Mapping[str, Callable[[Pod], bool]] = {
+        HEALTHY: lambda pod: meta.condition_is(pod.status.conditions, "Ready"),
+        COMPLETED: lambda pod: pod.status.phase == "Succeeded",
+    }
+    return sum(map(checks.get(condition, _has_run), pods)) >= replicas
+
+
+def has_failed(pods: Sequence[Pod], service: Service) -> bool:
+    """Whether Compose would stop waiting for an optional dependency: it has crashed, or has stayed unhealthy."""
+    health = service.get("healthcheck", {})
+    interval_s = duration_s(health.get("interval", "0")) or 30
+    limit_s = duration_s(health.get("start_period", "0")) + interval_s * (health.get("retries") or 3)
+    for status in (status for pod in pods for status in pod.status.containerStatuses):
+        is_late = status.state.HasField("running") and time.time() > status.state.running.startedAt.seconds + limit_s
+        if status.restartCount or status.state.HasField("terminated") or (is_late and not status.ready):
+            return True
+    return False
+
+
+def _has_run(pod: Pod) -> bool:
+    return any(status.containerID for status in pod.status.containerStatuses)

@@ -1,0 +1,8 @@
+"""Derives the names of Kubernetes objects from those of directories, services and images. Pure."""
+
+import re
+
+
+def object_name(text: str) -> str:
+    """Convert ``text`` to a name that is valid for every kind."""
+    return re.sub(r"^(?=\d)", "n", re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-"))[:63].rstrip("-") or "x"
