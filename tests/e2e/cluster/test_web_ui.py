@@ -58,6 +58,7 @@ async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Pat
         seen_at = time.time()
         assert await browser.run("location.hash") == "", "the secret is out of the address"
 
+        await browser.sees("Pod heavy is pending: no node can run it.", "#pending")
         await browser.run("document.querySelector('#pending a').click()")
         await browser.sees("has insufficient cpu: the pod requests 640", "#details")
         await browser.sees("--requests=cpu=", "#details .next")
@@ -92,7 +93,7 @@ async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Pat
         await go_back(browser, seen_at)
         await browser.sees("One pod is running on one node. One is pending.", "#summary")
         await browser.run("location.hash = '#/pods/default/heavy'")
-        await browser.sees("The pod cannot be scheduled: the only node has insufficient CPU.", "#details")
+        await browser.sees("0/1 nodes are available: 1 Insufficient cpu", "#details")
         await browser.run("location.hash = '#/pods/default/heavy/yaml'")
         await browser.sees("\nmetadata:\n  name: heavy\n", "#details pre")
         await browser.sees("kind: Pod\n", "#details pre")

@@ -1,25 +1,24 @@
-// The cards above the node overview: failing pods with the last line of their log, and pending pods.
+// The cards above the node overview: failing and pending pods, each with the findings of `ctl why`.
 
 import { byId, el, reconcile, setAttribute, setChildren, setText } from "./dom.js";
 import { linkTo } from "./links.js";
-import { readLog } from "./log.js";
 import { appKey } from "./nodes.js";
-import { compareNodes, describeRequests } from "./status.js";
 import { moment } from "./timetravel.js";
+import { Insight } from "./why.js";
 
 const SHOWN = 4;
 const FILTERED = 40;
-const COMPARED = 6;
+const REASONS_SHOWN = 4;
 
 const cards = new Map(); // by application and reason
 
 /** Draw the cards of the pods that match `filter`. */
-export function drawCards({ byHealth, nodes, showsNamespaces }, filter) {
+export function drawCards({ byHealth, showsNamespaces }, filter) {
   const alive = new Set();
   for (const [health, entries] of byHealth.filter(([health]) => health === "failing" || health === "pending")) {
     const grouped = new Map(); // a hundred replicas with the same reason are one card
     for (const entry of entries.filter(filter.pod)) {
-      const key = `${health} ${appKey(entry)} ${entry.state.cause ?? entry.state.summary}`;
+      const key = `${health} ${appKey(entry)} ${entry.state.reason}`;
       if (!grouped.has(key)) grouped.set(key, []);
       grouped.get(key).push(entry);
     }
@@ -28,52 +27,63 @@ export function drawCards({ byHealth, nodes, showsNamespaces }, filter) {
     const shown = groups.slice(0, filter.text ? FILTERED : SHOWN);
     const section = byId(health);
     section.hidden = !groups.length;
-    setChildren(section.querySelector("ul"), shown.map(([key, entries]) => card(key, entries, nodes, showsNamespaces)));
+    setChildren(section.querySelector("ul"), shown.map(([key, entries]) => card(key, entries, showsNamespaces)));
     shown.forEach(([key]) => alive.add(key));
     const more = section.querySelector(".more");
     more.hidden = Boolean(filter.text) || groups.length === shown.length;
     setText(more, `and ${groups.length - shown.length} more`);
   }
-  for (const key of cards.keys()) if (!alive.has(key)) cards.delete(key);
+  for (const [key, parts] of cards) {
+    if (alive.has(key)) continue;
+    parts.insight.close();
+    cards.delete(key);
+  }
 }
 
-function card(key, entries, nodes, showsNamespace) {
+function card(key, entries, showsNamespace) {
   const [{ pod, state, app }] = entries;
   let parts = cards.get(key);
   if (!parts) {
-    parts = { link: el("a"), namespace: el("span", { class: "in-namespace" }), why: el("p"), table: el("ul", { class: "node-comparison" }), detail: el("p", { class: "detail" }) };
+    parts = { link: el("a"), namespace: el("span", { class: "in-namespace" }), why: el("p"), reasons: el("ul", { class: "findings" }), detail: el("p", { class: "detail" }) };
     parts.line = el("a", { class: "last-line", title: "The last line of its log", hidden: true });
     const icon = el("span", { class: "tile", "data-health": state.health, "aria-hidden": "true" });
-    parts.root = el("li", {}, icon, el("div", {}, parts.link, parts.namespace, parts.why, parts.detail, parts.line, parts.table));
+    parts.root = el("li", {}, icon, el("div", {}, parts.link, parts.namespace, parts.why, parts.detail, parts.line, parts.reasons));
     cards.set(key, parts);
   }
   setAttribute(parts.link, "href", linkTo(pod));
   setText(parts.link, entries.length === 1 ? pod.metadata.name : `${app}, ${entries.length} pods`);
   setText(parts.namespace, showsNamespace ? ` in ${pod.metadata.namespace}` : "");
-  if (state.health === "failing") {
-    setText(parts.why, state.summary);
-    setText(parts.detail, state.detail ?? "");
-    showLastLine(parts, pod, state.container);
-    return parts.root;
-  }
-  const requests = describeRequests(pod);
-  setText(parts.why, `${state.summary}${requests ? ` It requests ${requests}.` : ""}`);
-  const groups = compareNodes(pod, nodes.filter((node) => node.object)).slice(0, COMPARED);
-  reconcile(parts.table, groups.map((group) => el("li", {}, el("b", {}, group.nodes), ` ${group.reason}`)));
+  setAttribute(parts.line, "href", linkTo(pod, "pods", "log"));
+  parts.state = state;
+  followPod(parts, pod);
+  drawFindings(parts);
   return parts.root;
 }
 
-/** Read the log only when the container has exited again, so that a card causes no requests in between. */
-async function showLastLine(parts, pod, container) {
-  if (!container) return;
-  const previous = Boolean(container.state?.running && container.lastState?.terminated);
-  const version = [pod.metadata.uid, container.restartCount, previous, moment()?.at].join();
-  if (parts.version === version) return;
-  parts.version = version;
-  const lines = await readLog(pod, container.name, { limit: 5, previous }).catch(() => []); // the user may lack the permission
-  if (parts.version !== version) return;
-  const text = lines.findLast((line) => line.text.trim())?.text ?? "";
-  parts.line.hidden = !text;
-  setAttribute(parts.line, "href", `${linkTo(pod, "pods", "log")}/${container.name}${previous ? "/previous" : ""}`);
-  setText(parts.line, text.slice(0, 400));
+/** Keep the explanation of the card's first pod current. */
+function followPod(parts, { metadata: { namespace, name, uid, resourceVersion } }) {
+  const subject = `${uid} ${moment()?.version}`;
+  if (parts.subject !== subject) {
+    parts.insight?.close();
+    parts.insight = new Insight({ plural: "pods", namespace, name }, () => drawFindings(parts), ["why"]);
+    parts.subject = subject;
+  }
+  parts.insight.follow(resourceVersion);
+}
+
+function drawFindings(parts) {
+  const { summary, detail, lastLine, reasons } = findingsOf(parts.state, parts.insight.data.why);
+  setText(parts.why, summary);
+  setText(parts.detail, detail);
+  parts.line.hidden = !lastLine;
+  setText(parts.line, lastLine);
+  reconcile(parts.reasons, reasons.map((text) => el("li", {}, text)));
+}
+
+/** The texts of a card. Without an explanation, as in the past, they quote the pod's status. */
+export function findingsOf(state, why) {
+  if (!why) return { summary: state.summary, detail: state.detail ?? "", lastLine: "", reasons: [] };
+  const summary = why.summary.replace(` Last log line: ${why.lastLine}`, "");
+  const reasons = state.health === "pending" ? why.reasons.slice(0, REASONS_SHOWN).map(({ text }) => text) : [];
+  return { summary, detail: "", lastLine: why.lastLine, reasons };
 }

@@ -9,9 +9,9 @@ import { linkTo } from "./links.js";
 import { appOf, selectedBy } from "./model.js";
 import { count, formatBytes, formatCpu, formatDuration, parseQuantity, podRequests } from "./quantities.js";
 import { appLinks, endpointSummary } from "./services.js";
-import { compareNodes, explainUnschedulable, nodeState, stateOf, timeOf } from "./status.js";
+import { nodeState, stateOf, timeOf } from "./status.js";
 import { serviceHealth } from "./tables.js";
-import { moment, now } from "./timetravel.js";
+import { now } from "./timetravel.js";
 import { changes, reasons, steps, timeline, tree } from "./why.js";
 
 /** Short texts for routine events. All other events show their message. */
@@ -22,7 +22,6 @@ const ROUTINE_EVENTS = {
   Created: () => "Created the container.",
   Started: () => "Started the container.",
   Killing: () => "Stopping the container.",
-  FailedScheduling: (event) => explainUnschedulable(event.message).summary,
 };
 
 /** Render the overview of `object` into `body`. All values come from details.js. */
@@ -40,17 +39,17 @@ const untilShown = (samples = []) => samples.filter(({ at }) => at <= now());
 
 const OVERVIEWS = { pods: ofPod, nodes: ofNode, services: ofService, ingresses: ofIngress, gateways: ofGateway, httproutes: ofRoute, grpcroutes: ofRoute };
 
-/** The status, its reasons, and the next steps. The server's explanation (`insight`) takes precedence over the UI's own. */
+/** The findings of `ctl why`, with reasons and next steps. `state` applies if there are none, as in the past. */
 function statusBlock(state, insight) {
-  const next = state.next && el("p", { class: "next" }, el("b", {}, "Next: "), state.next);
-  const { isProblem, isProgressing, summary, lastLine } = insight.why ?? {};
+  const { isProblem, isProgressing, observations, summary, lastLine } = insight.why ?? {};
   if (isProgressing) return [el("p", { class: "summary", "data-health": "starting" }, summary), reasons(insight)];
   const health = isProblem && state.health === "ready" ? "failing" : state.health;
-  const detail = isProblem ? !summary.includes(lastLine) && `The last line of its log: ${lastLine}` : state.detail;
+  const isExplained = isProblem || observations?.length > 0 || (insight.why && state.health !== "ready");
+  const detail = isExplained ? !summary.includes(lastLine) && `The last line of its log: ${lastLine}` : state.detail;
   return [
-    el("p", { class: "summary", "data-health": health }, isProblem ? summary : state.summary),
+    el("p", { class: "summary", "data-health": health }, isExplained ? summary : state.summary),
     detail && el("p", { class: "detail" }, detail),
-    steps(insight) ?? (!moment() && next),
+    steps(insight),
     reasons(insight),
   ];
 }
@@ -72,7 +71,6 @@ function ofPod({ object: pod, model, usage, insight }) {
   const services = model.services.filter((service) => service.readyPods.has(uid) || service.unreadyPods.has(uid));
   return [
     statusBlock(state, insight),
-    state.health === "pending" && !insight.why && nodeComparison(pod, model.nodes),
     samples.length > 0 && chart("CPU", samples, "cpu", marks("cpu"), formatCpu),
     samples.length > 0 && chart("Memory", samples, "memory", marks("memory"), formatBytes),
     properties({
@@ -83,11 +81,6 @@ function ofPod({ object: pod, model, usage, insight }) {
       Image: pod.spec.containers.map((container) => container.image).join(", "),
     }),
   ].flat();
-}
-
-function nodeComparison(pod, nodes) {
-  const groups = compareNodes(pod, nodes.filter((node) => node.object));
-  return el("ul", { class: "node-reasons" }, groups.map((group) => el("li", {}, el("b", {}, group.nodes), ` ${group.reason}`)));
 }
 
 function owner({ metadata }) {
@@ -126,11 +119,9 @@ function ofService({ object: service, model, insight }) {
   const entry = model.services.find((candidate) => candidate.service.metadata.uid === service.metadata.uid);
   if (!entry) return [];
   const description = endpointSummary(entry);
-  const hasNoEndpoints = description.startsWith("no endpoints");
-  const next = hasNoEndpoints && "Compare the service's selector with the labels of the pods that it should select.";
   const selected = model.pods.filter(({ pod }) => entry.readyPods.has(pod.metadata.uid) || entry.unreadyPods.has(pod.metadata.uid));
   return [
-    statusBlock({ summary: `${description[0].toUpperCase()}${description.slice(1)}.`, health: serviceHealth(entry), next }, insight),
+    statusBlock({ summary: `${description[0].toUpperCase()}${description.slice(1)}.`, health: serviceHealth(entry) }, insight),
     properties({
       URL: entry.urls.length ? appLinks(entry.urls) : entry.readyPods.size > 0 && portForward(service),
       "DNS name": `${service.metadata.name}.${service.metadata.namespace}`,

@@ -12,7 +12,7 @@ const PAUSE_MS = 2000;
 const STALE_MS = 10_000; // the reasons also depend on other objects, on logs and on traffic
 
 /** Sends no request to the application itself (`passive`). Refetches when the object has changed.
- * `data` has those of {why, history, trace, tree} that are available.
+ * `data` has those of {why, history, trace, tree} that `names` requests and that are available.
  * The cluster explains only the present, so a moment of the past has just the history up to it. */
 export class Insight {
   data = {};
@@ -20,9 +20,9 @@ export class Insight {
   #timer = 0;
   #fetchedAt = 0;
 
-  constructor({ plural, namespace, name }, changed) {
+  constructor({ plural, namespace, name }, changed, names = ["why", "history", plural === "pods" ? "trace" : "tree"]) {
     this.query = new URLSearchParams({ kind: resourceOf(plural), ...(namespace && { namespace }), name });
-    this.names = moment() ? ["history"] : ["why", "history", plural === "pods" ? "trace" : "tree"];
+    this.names = moment() ? names.filter((topic) => topic === "history") : names;
     this.until = Number(moment()?.version ?? Infinity);
     this.changed = changed;
   }

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from knarr.control.apiserver import ui
-from knarr.ctl.dev.targets.status import ServiceStatus, to_document
+from knarr.ctl.dev.display.web_status import to_document
+from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.ctl.projects.watch.builder import Build
 from tests.support import crash_loops
 
@@ -37,35 +38,30 @@ def call_js(*calls: list[Any], module: str = "status.js") -> list[Any]:
     return results
 
 
-def node(name: str, cpu: float) -> dict[str, Any]:
-    return {"name": name, "ready": True, "cpu": cpu, "memory": 1 << 30, "requested": {"cpu": 0, "memory": 0}}
+def test_a_card_shows_the_findings_of_ctl_why_or_else_quotes_the_status() -> None:
+    waiting = {"reason": "CreateContainerConfigError", "message": "container has runAsNonRoot"}
+    pod = {
+        "metadata": {},
+        "spec": {"nodeName": "a"},
+        "status": {"containerStatuses": [{"state": {"waiting": waiting}}]},
+    }
+    [state] = call_js(["stateOf", pod])
+    why = {"summary": "Pod a exited. Last log line: oh", "lastLine": "oh", "reasons": [{"text": "Node a is full."}]}
+    calls = (["findingsOf", state], ["findingsOf", state, why], ["findingsOf", {"health": "pending"}, why])
+    quoted, failing, pending = call_js(*calls, module="cards.js")
+    assert quoted["summary"] == "The pod's status is CreateContainerConfigError."
+    assert quoted["detail"] == waiting["message"]
+    assert failing == {"summary": "Pod a exited.", "detail": "", "lastLine": "oh", "reasons": []}
+    assert pending["reasons"] == ["Node a is full."]
 
 
-def test_nodes_are_compared_with_a_pods_requests() -> None:
-    pod = {"spec": {"containers": [{"resources": {"requests": {"cpu": "2"}}}]}}
-    nodes = [node("small", 1), node("large", 4), node("wide", 8)]
-    unschedulable = {**pod, "status": {"conditions": [{"type": "PodScheduled", "message": "0/3 nodes are available"}]}}
-    undecided, decided, requested = call_js(
-        ["compareNodes", pod, nodes], ["compareNodes", unschedulable, nodes], ["describeRequests", pod]
-    )
-    short = {"nodes": "small", "reason": "has 1 of 1 CPUs free"}
-    assert undecided == [short, {"nodes": "large and wide", "reason": "each has enough resources"}]
-    assert decided == [
-        short,
-        {"nodes": "large and wide", "reason": "each has enough resources, but fails another constraint"},
-    ]
-    assert requested == "2 CPUs"
+def test_a_pod_that_does_not_get_its_containers_becomes_pending() -> None:
+    def creating(start: str) -> list[Any]:
+        status = {"startTime": start, "containerStatuses": [{"state": {"waiting": {"reason": "ContainerCreating"}}}]}
+        return ["stateOf", {"metadata": {}, "spec": {"nodeName": "a"}, "status": status}]
 
-
-def test_the_schedulers_message_is_shown_in_plain_words() -> None:
-    mixed, only, unknown = call_js(
-        ["explainUnschedulable", "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable."],
-        ["explainUnschedulable", "0/1 nodes are available: 1 Insufficient memory."],
-        ["explainUnschedulable", "0/1 nodes are available: 1 something new."],
-    )
-    assert mixed["summary"] == "The pod cannot be scheduled: one node has insufficient CPU and 2 nodes are cordoned."
-    assert only["summary"] == "The pod cannot be scheduled: the only node has insufficient memory."
-    assert unknown == {"summary": "The pod cannot be scheduled."}
+    states = call_js(creating("2027-01-15T07:59:50Z"), creating("2027-01-15T07:58:00Z"))
+    assert [state["health"] for state in states] == ["starting", "pending"]
 
 
 def test_the_web_ui_marks_the_same_containers_as_failing_as_ctl_ui() -> None:
