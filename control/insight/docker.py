@@ -14,7 +14,7 @@ from knarr.control.insight.dependencies import LOOPBACK
 from knarr.control.insight.docker_subject import Container, DockerSubject
 from knarr.control.insight.formatting import Finding, Step, amount, because, count, error_line, join_names, sentence
 from knarr.control.insight.progress import REACTION_S
-from knarr.control.insight.shared import causes, files, programs
+from knarr.control.insight.shared import causes, databases, files, programs
 from knarr.protos.knarr import insight_pb2 as pb
 
 STOPPED_CODES = (0, 130, 137, 143)
@@ -56,7 +56,8 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
 def _check_state(checks: Checklist, container: Container, others: Sequence[Container]) -> None:
     """Add the container's failure with its first cause. Other causes, and all without a failure, are warnings."""
     subject, lines = DockerSubject(container, others), logs.tail(container.log)
-    found = [*_dependencies(container, others), *_connections(container, others)]
+    found = [Issue(*finding) for finding in databases.find(subject, logs.clean(container.log))]
+    found += [*_dependencies(container, others), *_connections(container, others)]
     found += [Issue(*finding) for finding in causes.in_log(subject, logs.recent_lines(container.log))]
     doubts = [] if found else [Issue(*finding) for finding in causes.in_settings(subject)]
     if "devcontainer.metadata" in (container.details["Config"].get("Labels") or {}):

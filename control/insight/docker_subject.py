@@ -7,7 +7,7 @@ from shlex import quote
 
 from knarr.containers.docker_responses import ContainerDetails, ContainerState, Endpoint, ImageConfig
 from knarr.control.insight.formatting import Finding, Step
-from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
+from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, DEV_PROJECT, RESET, Mount, Subject
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr.node_pb2 import DeniedFile, InspectResponse
 
@@ -99,6 +99,10 @@ class DockerSubject(Subject):
     def __init__(self, container: Container, others: Sequence[Container] = ()) -> None:
         self._container, self._others, self.spec = container, others, _to_spec(container)
 
+    @property
+    def name(self) -> str:
+        return self._container.label("service") or self._container.name
+
     def facts(self) -> InspectResponse | None:
         return self._container.facts
 
@@ -118,6 +122,19 @@ class DockerSubject(Subject):
                 step = self.edit("give each container its own volume")
                 return f"container {other.name} also uses {min(shared)}", [step]
         return None
+
+    def peers(self) -> list[Subject]:
+        networks = self._container.networks.keys()
+        return [DockerSubject(other) for other in self._others if other.networks.keys() & networks]
+
+    def reset_data(self) -> Step:
+        container, name = self._container, quote(self.name)
+        if DEV_PROJECT in (container.details["Config"].get("Labels") or {}):
+            return f"ctl dev --reset {name}", f"{RESET}; run this in the project's directory"
+        if container.label("service"):
+            command = f"ctl compose down --volumes {name} && ctl compose up -d {name}"
+            return command, f"{RESET}; run this in the project's directory"
+        return f"ctl container inspect -f '{{{{json .Mounts}}}}' {name}", f"{RESET} from the volume that this shows"
 
     def wrong_architecture(self) -> Finding:
         text = f"its program in image {self.spec.image} does not match the architecture of this host"

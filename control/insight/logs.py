@@ -12,7 +12,7 @@ from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Finding
 from knarr.control.insight.pod_subject import PodSubject
-from knarr.control.insight.shared import causes, files
+from knarr.control.insight.shared import causes, databases, files
 from knarr.protos.k8s import core_v1_pb2 as core
 
 LINES_MAX = 10
@@ -39,7 +39,7 @@ def last_lines(pod: core.Pod, container: str, cluster: ClusterView, previous: bo
 
 def tail(log: Sequence[str]) -> list[str]:
     """The last lines of a log, shortened, and without repetitions and control characters."""
-    groups = groupby(line for line in _clean(log) if line.strip())
+    groups = groupby(line for line in clean(log) if line.strip())
     lines = [line for line, _ in groups][-LINES_MAX:]
     return [line if len(line) <= LINE_MAX else line[: LINE_MAX - 3] + "..." for line in lines]
 
@@ -52,17 +52,18 @@ def has_errors(lines: Sequence[str]) -> bool:
 
 def recent_lines(log: Sequence[str]) -> list[str]:
     """The lines in which the checks look for errors."""
-    return [line for line in _clean(log[-LINES_MAX:]) if not HARMLESS.search(line)]
+    return [line for line in clean(log[-LINES_MAX:]) if not HARMLESS.search(line)]
 
 
-def _clean(log: Sequence[str]) -> list[str]:
+def clean(log: Sequence[str]) -> list[str]:
+    """The lines of a log with a limited length, and without colors and control characters."""
     lines = (re.sub(r"\x1b\[[0-9;]*m", "", line[:SCANNED_MAX]) for line in log)
     return ["".join(char if char.isprintable() else " " for char in line).rstrip() for line in lines]
 
 
 def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: ClusterView, previous: bool = False) -> None:
     """Add the causes that a log points to, and mounts of keys that do not exist. Their texts are complete clauses."""
-    log, spec = _clean(cluster.log(pod, container, previous)), remedies.container_named(pod, container)
+    log, spec = clean(cluster.log(pod, container, previous)), remedies.container_named(pod, container)
     if log:
         checks.checked.append("log")
     elif "log" in cluster.denied:
@@ -71,7 +72,8 @@ def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: Cluster
     checks.issues += [Issue(*finding) for finding in findings if finding]
     dependencies.check(checks, pod, container, log, cluster)
     subject, recent = PodSubject(pod, container, cluster), recent_lines(log)
-    findings = [*causes.in_log(subject, recent), *spec_mistakes.find(pod, spec, recent, cluster)]
+    findings = [*databases.find(subject, log), *causes.in_log(subject, recent)]
+    findings += spec_mistakes.find(pod, spec, recent, cluster)
     # A container that has become ready may well have coped with these.
     is_ready = not previous and any(item.ready for item in pod.status.containerStatuses if item.name == container)
     (checks.warnings if is_ready else checks.issues).extend(Issue(*finding) for finding in findings if finding)

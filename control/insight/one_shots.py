@@ -3,6 +3,7 @@
 from typing import Any
 
 from knarr.control.api.pods.annotations import KEEP_COMPLETED
+from knarr.control.insight import remedies
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.endpoints import selected_pods
 from knarr.control.insight.formatting import build_response, builtin_kind
@@ -16,22 +17,30 @@ def why_completed(obj: Any, cluster: ClusterView) -> pb.WhyResponse | None:
     kind = builtin_kind(obj)
     if kind in ("Deployment", "ReplicaSet") and KEEP_COMPLETED in obj.spec.template.metadata.annotations:
         pods = pods_of(obj, cluster)
-    elif kind == "Service" and obj.spec.selector and not obj.spec.ports:
+    elif kind == "Service" and obj.spec.selector:
         pods = selected_pods(obj, cluster)
     else:
         pods = [obj] if kind == "Pod" else []
     if not pods or not all(map(_is_kept, pods)):
         return None
     text = f"{kind} {obj.metadata.name} has completed: its container exited with code 0, and is not restarted."
-    return build_response(obj, text, is_problem=False)
+    if not any(map(_looks_like_server, pods)):
+        return build_response(obj, text, is_problem=False)
+    observation = "it has a port or a health check, which nothing serves now"
+    step = remedies.logs(pods[0], "", "if it should be a server, find out why it exited, and run it in the foreground")
+    response = build_response(obj, f"{text} Note that {observation}.", steps=[step], is_problem=False)
+    response.observations.append(observation)
+    return response
+
+
+def _looks_like_server(pod: core.Pod) -> bool:
+    return any(container.ports or container.HasField("readinessProbe") for container in pod.spec.containers)
 
 
 def _is_kept(pod: core.Pod) -> bool:
-    """A server is not expected to complete: it has a port or a health check."""
     states = [status.state for status in pod.status.containerStatuses]
     return (
         pod.metadata.annotations.get(KEEP_COMPLETED) == "true"
-        and not any(container.ports or container.HasField("readinessProbe") for container in pod.spec.containers)
         and bool(states)
         and all(state.HasField("terminated") and not state.terminated.exitCode for state in states)
     )

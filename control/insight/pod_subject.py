@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from knarr.control.api.storage import claims
 from knarr.control.insight import configuration, portability, remedies
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.formatting import Finding, Step
-from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subject
+from knarr.control.insight.formatting import Finding, Step, namespace_flag, object_arg
+from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, DEV_PROJECT, RESET, Mount, Subject
 from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
@@ -24,6 +24,10 @@ class PodSubject(Subject):
 
     def __init__(self, pod: core.Pod, name: str, cluster: ClusterView) -> None:
         self.pod, self.spec, self.cluster = pod, remedies.container_named(pod, name), cluster
+
+    @property
+    def name(self) -> str:
+        return str(remedies.top_owner(self.pod, self.cluster).metadata.name)
 
     def facts(self) -> "InspectResponse | None":
         return self.cluster.container(self.pod, self.spec.name)
@@ -66,6 +70,22 @@ class PodSubject(Subject):
                     step = portability.recreate(owner)
                 return f"pod {other.metadata.name} also uses claim {shared[0]}", [step]
         return None
+
+    def peers(self) -> list[Subject]:
+        pods = self.cluster.visible("pods", self.pod.metadata.namespace) or ()
+        containers = [(pod, spec.name) for pod in pods for spec in (*pod.spec.initContainers, *pod.spec.containers)]
+        own = self.pod.metadata.name, self.spec.name
+        return [PodSubject(pod, name, self.cluster) for pod, name in containers if (pod.metadata.name, name) != own]
+
+    def reset_data(self) -> Step:
+        pod, flag = self.pod, namespace_flag(self.pod)
+        if DEV_PROJECT in remedies.top_owner(pod, self.cluster).metadata.labels:
+            return f"ctl dev{flag} --reset {quote(self.name)}", f"{RESET}; run this in the project's directory"
+        names = [f"pvc/{claim}" for claim in claims.used_by(pod)]
+        if not names:
+            return f"ctl describe {object_arg(pod)}{flag}", f"{RESET} from the volume that this shows"
+        command = f"ctl delete{flag} {' '.join(names)} {object_arg(pod)}"
+        return command, f"{RESET}; then apply the claim again, unless a StatefulSet creates it"
 
     def wrong_architecture(self) -> Finding:
         node = self.cluster.get("nodes", self.pod.spec.nodeName)

@@ -17,6 +17,7 @@ from knarr.control.insight import (
     probes,
     progress,
     remedies,
+    units,
 )
 from knarr.control.insight.checklist import Checklist, Issue, attach_log
 from knarr.control.insight.cluster_view import ClusterView
@@ -46,6 +47,9 @@ def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) ->
     """Explain the state of a pod. ``placement``: the scheduler's decision, if the caller may see nodes."""
     if meta.is_deleting(pod):
         return _explain_terminating(pod, cluster)
+    if pod.spec.nodeName and pod.status.phase != "Succeeded" and not meta.pod_is_ready(pod):
+        for text, steps in units.mistyped(pod, cluster, "limits"):
+            return build_response(pod, f"{_name(pod)} cannot run: {text}.", steps=steps)
     if pod.status.phase in ("Succeeded", "Failed"):
         return _explain_finished(pod, cluster)
     if not pod.spec.nodeName:
@@ -171,7 +175,8 @@ def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
         explanation = build_response(pod, text, notes, steps, is_problem=bool(checks.issues))
         attach_log(explanation, logs.last_lines(pod, name, cluster))
         return explanation
-    events = cluster.events(pod)
+    # Within one second, the event of the scheduler may sort after those of the kubelet.
+    events = sorted(cluster.events(pod), key=lambda event: event.reason != "Scheduled")
     if events and events[-1].reason in ("FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox", "Failed"):
         return why_stuck(pod, pod.spec.containers[0].name, events[-1].reason, events[-1].message, cluster)
     text = f"{_name(pod)} is starting on node {pod.spec.nodeName}."
@@ -207,6 +212,8 @@ def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement |
                 lines = lines or logs.last_lines(pod, status.name, cluster, previous=True)
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
     portability.check_pod(checks, pod, cluster)
+    for part in ("limits", "requests"):
+        checks.warnings += [Issue(*finding) for finding in units.mistyped(pod, cluster, part)]
     exited = [status.name for status in pod.status.containerStatuses if status.state.HasField("terminated")]
     if exited and not checks.issues:
         running = [status.name for status in pod.status.containerStatuses if status.state.HasField("running")]
@@ -253,6 +260,10 @@ def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerSta
     configuration.check_current(checks, pod, name, cluster)
     configuration.check_optional(checks, pod, spec, cluster)
     logs.check_log(checks, pod, name, cluster)
+    if finding := probes.errored_liveness(pod, name, cluster):
+        checks.issues.append(Issue(*finding))
+        if status.ready:
+            return
     event = probes.probe_event(pod, name, "liveness", cluster) if spec.HasField("livenessProbe") else None
     if not status.ready:
         kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"

@@ -14,7 +14,9 @@ RECENT_S = 60
 """How long a probe failure is considered recent, in seconds."""
 REFUSED = re.compile(r"refused|Errno 111|connect call failed|cannot connect|failed to connect", re.IGNORECASE)
 TIMED_OUT = re.compile(r"timed out|deadline exceeded|Timeout exceeded", re.IGNORECASE)
-NO_PROGRAM = re.compile(r"no such program|executable file not found|cannot exec|: (command )?not found$")
+ERRORED = "probe errored"
+"""In the event for a probe that cannot be run. The kubelet ignores its result, so it never restarts the container."""
+NO_PROGRAM = re.compile(r"no such program|executable file not found|cannot exec|no such file|: (command )?not found$")
 
 
 def probe_event(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> core.Event | None:
@@ -72,8 +74,23 @@ class _FailingProbe:
 
 def _examine(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> _FailingProbe:
     event = probe_event(pod, name, kind, cluster)
-    detail = error_line(event.message.partition("failed: ")[2]) if event is not None else ""
+    detail = error_line(event.message.partition(": ")[2]) if event is not None else ""
     return _FailingProbe(pod, remedies.container_named(pod, name), kind, detail, cluster)
+
+
+def errored_liveness(pod: core.Pod, name: str, cluster: ClusterView) -> Finding | None:
+    """Why the liveness probe of a container cannot be run, if the kubelet has reported that for this run."""
+    event = probe_event(pod, name, "liveness", cluster)
+    if event is None or ERRORED not in event.message.partition(": ")[0]:
+        return None
+    # The kubelet repeats an event less and less often, so its age says little.
+    starts = [item.state.running.startedAt.seconds for item in pod.status.containerStatuses if item.name == name]
+    if event.lastTimestamp.seconds < max(starts, default=0):
+        return None
+    probe = _examine(pod, name, "liveness", cluster)
+    step = remedies.manifest(pod, cluster, "correct its livenessProbe")
+    cause, steps = _wrong_target(probe) or _missing_program(probe) or (f"cannot be run ({probe.detail})", [step])
+    return f"its liveness probe {cause}, so the container is not restarted if it hangs", steps
 
 
 def is_misconfigured(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> bool:
@@ -147,10 +164,12 @@ def _closed_port(probe: _FailingProbe) -> Finding | None:
 
 
 def _wrong_scheme(probe: _FailingProbe) -> Finding | None:
-    if probe.mechanism != "httpGet" or not probe.port:
+    is_rejected = re.search(r"statuscode: (?!400)", probe.detail)  # it has understood the request
+    if probe.mechanism != "httpGet" or not probe.port or is_rejected:
         return None
     scheme = probe.action.scheme or "HTTP"
-    result = probe.cluster.probe(probe.pod, probe.port, scheme.lower(), "", probe.action.path)
+    host = next((header.value for header in probe.action.httpHeaders if header.name.lower() == "host"), "")
+    result = probe.cluster.probe(probe.pod, probe.port, scheme.lower(), host, probe.action.path)
     if result is None or (protocol := result.protocol.upper()) not in {"HTTP", "HTTPS"} - {scheme}:
         return None
     step = probe.patch({"httpGet": {"scheme": protocol}}, "use that scheme")

@@ -1,12 +1,13 @@
 """Sends a request to a pod, and compares the protocol and the status of the response with what clients expect. Pure."""
 
+import re
 from collections.abc import Callable
 from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple
 
 from knarr.control.api.networking.precedence import H2C
 from knarr.control.controllers.network.target_ports import target_port
-from knarr.control.insight import logs, remedies
+from knarr.control.insight import configuration, logs, remedies
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Step, because
@@ -19,7 +20,8 @@ if TYPE_CHECKING:
 
 NAMES = {"http": "plain HTTP", "https": "HTTPS", "h2c": "HTTP/2 without TLS (gRPC)", "h2": "HTTP/2 over TLS"}
 APP_PROTOCOLS = {"http": "http", "https": "https", "h2c": H2C, "h2": "https"}
-HTTP_PORTS = (80, 3000, 5000, 8000, 8080)
+HTTP_PORTS = (3000, 5000, 8000, 8080)
+HTTP_IN_LOG = re.compile(r"http://|HTTP/1\.[01]|\b(GET|POST) /")
 EXPECTED_STATUSES = (
     HTTPStatus.UNAUTHORIZED,
     HTTPStatus.METHOD_NOT_ALLOWED,
@@ -75,13 +77,15 @@ def check_declared(
     by_name = port.name if port.name in NAMES else ""
     by_number = "https" if port.port == 443 else ""
     suggested = declared or by_name or by_number
-    expected = suggested or ("http" if port.port in HTTP_PORTS else "")
     number = target_port(port, pod) or 0
-    if (
-        expected not in NAMES
-        or not number
-        or (result := cluster.probe(pod, number, expected, service.metadata.name, "/")) is None
-    ):
+    # Another protocol than the application's own would leave errors in its log.
+    known = _probed_scheme(pod, number)
+    expected = suggested or known or ("http" if _is_web_server(port, pod, number, cluster) else "")
+    if expected not in NAMES or not number:
+        return
+    protocol = known if known and expected in ("http", "https") else expected
+    result = cluster.probe(pod, number, protocol, _accepted_host(pod, number, cluster), "/")
+    if result is None:
         return
     if not suggested and result.protocol != expected:
         return  # any program may use such a port
@@ -97,6 +101,40 @@ def check_declared(
     elif result.status >= HTTPStatus.INTERNAL_SERVER_ERROR and result.status not in EXPECTED_STATUSES:
         text = f"pod {pod.metadata.name} responds to GET / with {_status(result.status)}"
         checks.warnings.append(Issue(text, steps, log=_log(pod, number, cluster)))
+
+
+def _http_probes(pod: core.Pod, number: int) -> list[core.HTTPGetAction]:
+    """The requests with which the kubelet probes a port. The pod is ready, so it accepts them."""
+    actions = []
+    for spec in pod.spec.containers:
+        names = {port.name for port in spec.ports if port.containerPort == number and port.name}
+        for probe in (spec.readinessProbe, spec.startupProbe):
+            action = probe.handler.httpGet
+            if probe.handler.HasField("httpGet") and (action.port.intVal == number or action.port.strVal in names):
+                actions.append(action)
+    return actions
+
+
+def _probed_scheme(pod: core.Pod, number: int) -> str:
+    return next(((action.scheme or "HTTP").lower() for action in _http_probes(pod, number)), "")
+
+
+def _is_web_server(port: core.ServicePort, pod: core.Pod, number: int, cluster: ClusterView) -> bool:
+    """Whether a port that declares no protocol speaks HTTP. Other servers use numbers such as 8080 too."""
+    if port.port == 80:
+        return True
+    return port.port in HTTP_PORTS and any(map(HTTP_IN_LOG.search, cluster.log(pod, _container_at(pod, number))))
+
+
+def _accepted_host(pod: core.Pod, number: int, cluster: ClusterView) -> str:
+    """A Host header that the application accepts. Django, Rails and Vite log an error for names they do not know."""
+    headers = [header for action in _http_probes(pod, number) for header in action.httpHeaders]
+    hosts = [header.value for header in headers if header.name.lower() == "host"]
+    spec = remedies.container_named(pod, _container_at(pod, number))
+    for name, setting in configuration.variables(pod, spec, cluster).items():
+        if name.endswith("ALLOWED_HOSTS"):
+            hosts += re.findall(r"[a-z0-9][-a-z0-9.]*", setting.value[:200].decode(errors="replace"))
+    return next(iter(hosts), "localhost")
 
 
 def check_request(

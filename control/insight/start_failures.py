@@ -172,6 +172,25 @@ def _missing_key(stuck: PodSubject, key: str, word: str, name: str) -> Finding:
     return f"{kind} {name} has no key {key}{existing}", [step]
 
 
+def _missing_volume_key(stuck: PodSubject, volume_name: str, word: str, key: str) -> Finding:
+    """The kubelet's message names the volume, but not its ConfigMap or Secret."""
+    word = "secret" if word.lower() == "secret" else "configmap"
+    for volume in stuck.pod.spec.volumes:
+        if volume.name == volume_name and (name := _source_of_key(volume.volumeSource, word, key)):
+            return _missing_key(stuck, key, word, name)
+    return f"its volume {volume_name} needs the key {key}, which does not exist", [stuck.edit("correct its items")]
+
+
+def _source_of_key(source: core.VolumeSource, word: str, key: str) -> str:
+    """The name of the ConfigMap or Secret from which a volume takes a key."""
+    if word == "secret" and source.HasField("secret"):
+        return source.secret.secretName
+    if source.HasField("configMap"):
+        return source.configMap.localObjectReference.name
+    parts = [part.secret if word == "secret" else part.configMap for part in source.projected.sources]
+    return next((part.localObjectReference.name for part in parts if any(item.key == key for item in part.items)), "")
+
+
 def _missing_directory(stuck: PodSubject, path: str) -> Finding:
     node = stuck.pod.spec.nodeName
     return f"{path} is not a directory on node {node}", [(f"mkdir -p {quote(path)}", f"create it on {node}")]
@@ -196,6 +215,7 @@ CAUSES: tuple[tuple[str, Callable[..., Finding]], ...] = (
     (r"runAsNonRoot and image has non-numeric user", _named_user),
     (rf'(configmap|secret) "({NAME})" not found', _missing_config),
     (rf"couldn't find key (\S+) in (configmap|secret) {NAME}/({NAME})", _missing_key),
+    (rf'volume "({NAME})".* non-existent (config|secret) key: ([-\w.]+)', _missing_volume_key),
     (r"hostPath type check failed: (.*) is not a directory", _missing_directory),
     (rf"persistent volume {NAME}: (.*) is not on this node", _missing_volume_data),
 )

@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
 DEFAULT_SHM_BYTES = 64 << 20
 """The size of /dev/shm that Docker and CRI runtimes give a container by default."""
+DEV_PROJECT = "knarr.dev/project"
+"""The label of the pods and containers of ``ctl dev``."""
+RESET = "or, if you do not need its data, delete it"
 
 
 class Mount(NamedTuple):
@@ -28,6 +31,11 @@ class Subject(ABC):
     """``spec`` has the image, command, variables and security context. Docker's settings are converted."""
 
     spec: core.Container
+
+    @property
+    @abstractmethod
+    def name(self) -> str:
+        """The name of its service or workload."""
 
     @abstractmethod
     def facts(self) -> "InspectResponse | None":
@@ -48,6 +56,14 @@ class Subject(ABC):
     @abstractmethod
     def volume_sharing(self) -> Finding | None:
         """Another running pod or container that uses one of its volumes."""
+
+    @abstractmethod
+    def peers(self) -> Sequence["Subject"]:
+        """The other containers in its namespace, or in its networks."""
+
+    @abstractmethod
+    def reset_data(self) -> Step:
+        """The step that starts it again with empty volumes."""
 
     @abstractmethod
     def wrong_architecture(self) -> Finding:

@@ -689,3 +689,103 @@ def test_a_budget_that_allows_no_disruption(explain: Explain) -> None:
     status = {"expectedPods": 1, "currentHealthy": 1, "desiredHealthy": 1}
     budget = manifest("PodDisruptionBudget", "web", "policy/v1", status=status)
     assert "blocks evictions" in explain("poddisruptionbudgets/web", budget).summary
+
+
+# -- mistyped units, volumes and probes that the kubelet cannot use, and what the application is sent -----------------
+
+
+def event_of(pod: dict[str, Any], reason: str, message: str) -> dict[str, Any]:
+    pod["metadata"]["uid"] = "app"
+    at = "2023-11-14T22:13:00Z"
+    return manifest("Event", reason, involvedObject={"uid": "app"}, reason=reason, message=message, lastTimestamp=at)
+
+
+@pytest.mark.parametrize(
+    ("resource", "given", "meant"),
+    [
+        ("memory", "128m", "128Mi"),
+        ("memory", "512", "512Mi"),
+        ("memory", "2", "2Gi"),
+        ("ephemeral-storage", "500m", "500Mi"),
+        ("memory", "1181116006400m", ""),
+        ("memory", "128M", ""),
+        ("cpu", "128m", ""),
+    ],
+)
+def test_a_mistyped_unit_is_corrected(explain: Explain, resource: str, given: str, meant: str) -> None:
+    failed = explain("pods/app", pod("app", "10.0.0.2", 137, resources={"limits": {resource: given}}))
+    running = explain("pods/app", pod("app", "10.0.0.2", resources={"requests": {resource: given}}))
+    for response in (failed, running):
+        assert ("typing error" in response.summary) == bool(meant)
+        assert not meant or f'"{resource}":"{meant}"' in response.next[0].command
+    assert not running.is_problem
+
+
+@pytest.mark.parametrize(
+    ("cause", "source", "words"),
+    [
+        ('configmap "x" not found', {"configMap": {"name": "x"}}, "ConfigMap x does not exist"),
+        ('secret "x" not found', {"secret": {"secretName": "x"}}, "Secret x does not exist"),
+        ("configmap references non-existent config key: b", {"configMap": {"name": "c"}}, "c has no key b (it has a)"),
+        ("references non-existent secret key: b", {"secret": {"secretName": "s"}}, "Secret s has no key b"),
+        (
+            "configmap references non-existent config key: b",
+            {"projected": {"sources": [{"configMap": {"name": "c", "items": [{"key": "b", "path": "b"}]}}]}},
+            "ConfigMap c has no key b",
+        ),
+    ],
+)
+def test_a_volume_that_cannot_be_mounted_is_explained(explain: Explain, cause: str, source: Any, words: str) -> None:
+    app = pod("app", "10.0.0.2", volumes=[{"name": "v", **source}])
+    waiting = {"name": "main", "state": {"waiting": {"reason": "ContainerCreating"}}}
+    app["status"] = {"phase": "Pending", "containerStatuses": [waiting]}
+    events = (
+        event_of(app, "FailedMount", f'MountVolume.SetUp failed for volume "v" : {cause}'),
+        event_of(app, "Scheduled", "Successfully assigned default/app to a"),
+    )
+    response = explain("pods/app", app, manifest("ConfigMap", "c", data={"a": "1"}), *events)
+    assert response.is_problem and words in response.summary
+
+
+@pytest.mark.parametrize(
+    ("cause", "words"),
+    [
+        ('exec: "check": executable file not found in $PATH', "runs a program that the image does not have"),
+        ("permission denied", "cannot be run (permission denied)"),
+    ],
+)
+def test_a_liveness_probe_that_cannot_be_run_is_a_problem(explain: Explain, cause: str, words: str) -> None:
+    app = pod("app", "10.0.0.2", livenessProbe={"exec": {"command": ["check"]}})
+    event = event_of(app, "Unhealthy", f"Liveness probe errored and resulted in unknown state: {cause}")
+    response = explain("pods/app", app, event, now=1_700_000_600)
+    assert response.is_problem and words in response.summary and "is not restarted" in response.summary
+
+
+HOST_HEADER = {"httpGet": {"port": 8080, "httpHeaders": [{"name": "Host", "value": "shop.test"}]}}
+
+
+@pytest.mark.parametrize(
+    ("port", "container", "log", "expected"),
+    [
+        (80, {}, [], {("http", "localhost")}),
+        (80, {"readinessProbe": HOST_HEADER}, [], {("http", "shop.test")}),
+        (80, {"env": [{"name": "DJANGO_ALLOWED_HOSTS", "value": "a.test,b.test"}]}, [], {("http", "a.test")}),
+        (443, {"readinessProbe": {"httpGet": {"port": 8080}}}, [], {("http", "localhost")}),
+        (80, {"readinessProbe": {"httpGet": {"port": 8080, "scheme": "HTTPS"}}}, [], {("https", "localhost")}),
+        (8080, {}, ["Listening at http://0.0.0.0:8080"], {("http", "localhost")}),
+        (8080, {}, ["gRPC server started"], set()),
+    ],
+)
+def test_an_application_gets_only_requests_that_it_accepts(
+    explain: Explain, port: int, container: Any, log: list[str], expected: set[tuple[str, str]]
+) -> None:
+    sent = set()
+
+    def probe(query: NodeQuery) -> ProbeResponse:
+        sent.add((query.protocol, query.host))
+        return ProbeResponse(protocol=query.protocol, status=200)
+
+    front = service("app", "app", 8080)
+    front["spec"]["ports"][0]["port"] = port
+    explain("services/app", front, pod("app", "10.0.0.2", **container), probe=probe, log=log)
+    assert sent - {("", "")} == expected

@@ -24,3 +24,11 @@ def test_only_a_requested_completion_is_healthy(make_world, node, is_kept, code,
     cluster = make_world(OBJECTS % (is_kept, code) + node("a"))
     for plural in ("pods", "services"):
         assert why(cluster.get(plural, "default/seed"), cluster).is_problem == is_problem
+
+
+def test_a_finished_service_with_a_port_is_pointed_out_but_is_no_problem(make_world, node):
+    objects = (OBJECTS % ("true", 0)).replace("image: a}", "image: a, ports: [{containerPort: 80}]}")
+    cluster = make_world(objects.replace("clusterIP: None", "ports: [{port: 80}]") + node("a"))
+    for plural in ("pods", "services"):
+        response = why(cluster.get(plural, "default/seed"), cluster)
+        assert not response.is_problem and response.observations and "has completed" in response.summary

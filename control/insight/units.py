@@ -1,0 +1,51 @@
+"""Finds amounts of memory and storage that are too small for any program, because their unit is mistyped. Pure.
+
+Docker's ``128m`` is 128 MiB, but in Kubernetes the suffix means a thousandth, as it does for CPUs.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+
+from knarr.control.api.pods import resources
+from knarr.control.insight import remedies
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import Finding
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.resource_pb2 import Quantity
+
+SIZES = ("memory", "ephemeral-storage")
+TOO_SMALL_BYTES = 64 << 10
+GIBIBYTES_MAX = 32
+"""A number without a unit up to this one is taken to mean Gi. The API server also stores 2000m as 2."""
+
+
+def mistyped(pod: core.Pod, cluster: ClusterView, part: str) -> Iterator[Finding]:
+    """The mistyped ``limits`` or ``requests`` of a pod and its containers. Each text is a complete clause."""
+    holders = [(spec.name, spec.resources) for spec in (*pod.spec.initContainers, *pod.spec.containers)]
+    for name, requirements in (*holders, ("", pod.spec.resources)):
+        fixes = {key: _corrections(getattr(requirements, key)) for key in ("limits", "requests")}
+        fields = {"resources": {key: values for key, values in fixes.items() if values}}
+        for resource, correct in fixes[part].items():
+            given, purpose = getattr(requirements, part)[resource].string, f"write {correct}"
+            if name:
+                step = remedies.patch_container(pod, cluster, name, fields, purpose)
+            else:
+                step = remedies.patch(pod, cluster, fields, purpose)
+            owner = f"container {name}" if name else "the pod"
+            size = float(given.removesuffix("m")) / (1000 if given.endswith("m") else 1)
+            text = f"the {resource} {part[:-1]} of {owner} is {given}, which means {size:g} bytes"
+            yield f"{text} and is probably a typing error for {correct}", [step]
+
+
+def _corrections(amounts: Mapping[str, Quantity]) -> dict[str, str]:
+    """The probable meaning of each mistyped amount."""
+    texts = {name: amounts[name].string for name in SIZES if name in amounts}
+    return {name: correct for name, text in texts.items() if (correct := _correct(name, text))}
+
+
+def _correct(name: str, text: str) -> str:
+    match = re.fullmatch(r"([1-9]\d*)(m?)", text)
+    if match is None or resources.amount(name, text) > TOO_SMALL_BYTES:
+        return ""
+    is_gibibytes = not match[2] and int(match[1]) <= GIBIBYTES_MAX
+    return match[1] + ("Gi" if is_gibibytes else "Mi")
