@@ -1,6 +1,7 @@
 """One run of ``ctl dev``: chooses the target, and connects it to the edit loop and the dashboard."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -13,6 +14,7 @@ from knarr.ctl.client.objects.discovery import KindDiscovery
 from knarr.ctl.dev.display.dashboard import Dashboard
 from knarr.ctl.dev.display.web_status import WebStatus
 from knarr.ctl.dev.plan.placement import ENGINE, PODS, Placement, choose_placement
+from knarr.ctl.dev.plan.plan import Request
 from knarr.ctl.dev.project.application import load_compose_project
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.startup import own_annotations, settle_files
@@ -22,6 +24,7 @@ from knarr.ctl.dev.targets.existing import find_engine, presence_on_pods
 from knarr.ctl.dev.targets.origin import Origin, image_owner
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.target import Cluster
+from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.progress import details_hidden, report_progress, warn
@@ -51,7 +54,8 @@ def develop(
     about = {"name": origin.directory.name, "directory": str(origin.directory)}
     about |= {"runsOn": placement.runs_on, "runsOnReason": placement.reason}
     loop = Loop(context, is_quiet=not display.is_verbose, owner=owner)
-    target: Cluster | Engine
+    request = Request(selection, origin.directory, placement, release, context.namespace)
+    target: Target
     if project and placement.runs_on == ENGINE:
         resources = Resources(connect(context), origin, objects.arguments)
         name = about["composeProject"] = resources.name_for(project)
@@ -59,9 +63,11 @@ def develop(
             report_progress(f"For 'ctl compose', the project is: -p {name}")
         with details_hidden():
             run_blocking(objects.ensure_namespace(origin.namespace))  # for the status
-        target = Engine(context, client, resources, selection, name, loop)
+        target = Engine(context, client, resources, replace(request, project_name=name), loop)
     else:
-        target = Cluster(context, client, objects, selection, loop)
+        target = Cluster(context, objects, request, loop)
+    loop.extension = target.extension
+    loop.on_prune = target.remove_unused_images
     dashboard = Dashboard(WebStatus(client, objects.project, origin.namespace), about, loop, target)
     try:
         with loop.images.protected(owner), dashboard.attached(display.is_verbose, display.logs):

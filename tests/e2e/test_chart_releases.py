@@ -64,7 +64,7 @@ class Chart(Project):
         without_images = partial(prepare, project_id=self.objects.project, service_of=lambda _: None, versions={})
         releases, errors = Releases(self.client, self.objects, None, without_images), []
         releases.reset(application, application.documents)
-        run_blocking(self.objects.apply(plain, False, True))
+        run_blocking(self.applier.apply(plain, False, True))
         releases.request({}, ())
 
         def is_done():

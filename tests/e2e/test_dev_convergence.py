@@ -19,6 +19,7 @@ from knarr.control.client import Client, errors
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.dev.project.documents import PROJECT, key_of
 from knarr.ctl.dev.targets.origin import Origin, project_id
+from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.templates import prepare
 from knarr.ctl.dev.targets.takeover import settle_ownership
@@ -50,6 +51,7 @@ class Project:
     def stop(self):
         origin = self.origin = Origin(self.directory, self.namespace)
         self.objects, self.is_running = Objects(self.client, project_id(*origin), origin), False
+        self.applier = Applier(self.objects)
 
     def move(self, name, how=Path.rename):
         how(self.directory, self.directory.with_name(name))
@@ -63,9 +65,9 @@ class Project:
             document["metadata"]["namespace"] = self.namespace
         if not self.is_running:
             await settle_ownership(self.objects, None, self.origin, take_over)
-            await self.objects.recover(loaded, {*map(key_of, loaded)})
+            await self.applier.recover(loaded, {*map(key_of, loaded)})
         prepare(loaded, self.objects.project, lambda container: None, {})
-        await self.objects.apply(loaded, False, True)
+        await self.applier.apply(loaded, False, True)
         self.is_running = True
 
     async def all(self, cls):
@@ -75,7 +77,7 @@ class Project:
     async def wait_for(self, cls, name):
         async with asyncio.timeout(120):
             while name not in (objects := await self.all(cls)):
-                await self.objects.apply_postponed()
+                await self.applier.apply_postponed()
                 await asyncio.sleep(0.05)
         return objects[name]
 

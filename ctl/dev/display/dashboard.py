@@ -7,15 +7,15 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Protocol
 
 from knarr.ctl.dev.display.screen import Screen, is_interactive
-from knarr.ctl.dev.display.web_status import WebStatus
-from knarr.ctl.dev.targets.logs import ServiceLogs
-from knarr.ctl.dev.targets.status import ServiceStatus, summary_lines, table, to_document, with_builds
+from knarr.ctl.dev.display.summary import summary_lines, table
+from knarr.ctl.dev.display.web_status import WebStatus, to_document
+from knarr.ctl.dev.targets.status import ServiceStatus, with_builds
+from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import details_hidden, report_progress, warn
-from knarr.ctl.projects.watch.loop import Loop, Overlays
+from knarr.ctl.projects.watch.loop import Loop
 
 SECOND_DIGIT_S = 1.0
 """Keys act without Enter, so only the pause tells service 12 from service 1 and then service 2."""
@@ -29,25 +29,10 @@ KEYS = """\
   q            quit; the application keeps running"""
 
 
-class Services(Protocol):
-    """What the dashboard needs of the loop's target."""
-
-    logs: ServiceLogs
-
-    def statuses(self) -> list[ServiceStatus]:
-        """The state of each service, apart from its build."""
-
-    def restart(self, overlays: Overlays, names: Collection[str]) -> None:
-        """Restart these services."""
-
-    def retry(self, names: Collection[str]) -> None:
-        """Start those of these services again that have failed, unless the target does so by itself."""
-
-
 class Dashboard:
     """``project`` describes the project for the web UI."""
 
-    def __init__(self, web: WebStatus, project: Mapping[str, str], loop: Loop, target: Services) -> None:
+    def __init__(self, web: WebStatus, project: Mapping[str, str], loop: Loop, target: Target) -> None:
         self._web, self._project, self._loop, self._target, self._logs = web, project, loop, target, target.logs
         self._selected = ""
         self._digit, self._digit_at = "", 0.0

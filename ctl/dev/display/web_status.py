@@ -4,16 +4,24 @@ The loop writes the key ``status``. The UI adds ``rebuild`` or ``rebuild.SERVICE
 builds. Both send patches, so neither overwrites the other's keys.
 """
 
+import json
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from knarr.control.client import Client, errors
+from knarr.ctl.dev.targets.status import ServiceStatus
+from knarr.ctl.projects.watch.builder import Build
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 from knarr.rpc.blocking_client import run_blocking
 
 STATUS_LABEL = "knarr.dev/dev-status"
 REBUILD = "rebuild"
 CHECK_S = 1.0
+VERSION = 1
+ERROR_CHARACTERS_MAX = 4000
+LOG_CHARACTERS_MAX, ALL_LOGS_CHARACTERS_MAX = 16_000, 120_000
+"""Of one build log and of all, which must fit into a ConfigMap."""
 
 
 class WebStatus:
@@ -56,3 +64,33 @@ class WebStatus:
 
     def _patch(self, data: dict[str, str | None]) -> None:
         run_blocking(self._client.patch(ConfigMap, self._name, {"data": data}, self._namespace))
+
+
+def to_document(project: Mapping[str, str], error: str, statuses: Sequence[ServiceStatus]) -> str:
+    """The JSON that the web UI reads. ``project`` has its name, its directory and where it runs."""
+    log_size = min(LOG_CHARACTERS_MAX, ALL_LOGS_CHARACTERS_MAX // (sum(item.has_build for item in statuses) or 1))
+    services = [
+        {
+            "name": status.name,
+            "state": status.state,
+            "builtAt": int(status.build.finished_at),
+            "buildSeconds": round(status.build.seconds, 1),
+            "error": status.error[-ERROR_CHARACTERS_MAX:],
+            "urls": status.urls,
+            "pods": status.pods,
+            "url": status.url,
+            "workload": status.workload and status.workload._asdict(),
+            "containers": status.containers,
+            "canRebuild": status.has_build,
+            **_build_log(status.build, log_size),
+        }
+        for status in statuses
+    ]
+    error = error[-ERROR_CHARACTERS_MAX:]
+    return json.dumps({"version": VERSION, **project, "canRebuild": True, "error": error, "services": services})
+
+
+def _build_log(build: Build, size: int) -> dict[str, object]:
+    log = build.log[-size:]
+    errors = [number for number, line in enumerate(log.split("\n")) if build.error and line.startswith("error: ")]
+    return {"buildFailed": bool(build.error), "buildLog": log, "buildErrorLine": max(errors, default=-1)}

@@ -11,6 +11,7 @@ SKAFFOLD = "knarr.dev/skaffold"
 """An annotation of the objects that a Skaffold configuration lists."""
 CHART = "knarr.dev/chart"
 """An annotation of the objects of a Helm release: its position among the application's releases, from 1."""
+WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
 
 
 class Key(NamedTuple):

@@ -13,11 +13,11 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker.engine import connect
 from knarr.ctl.client.docker.streams import execute
 from knarr.ctl.dev.plan.placement import Presence
+from knarr.ctl.dev.plan.plan import find_service
 from knarr.ctl.dev.project.application import load_compose_project
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.engine.resources import Resources
-from knarr.ctl.dev.targets.engine.target import find_service
 from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.pods.tracker import main_container, workload_name
 from knarr.ctl.lib.console.streams import exec_in

@@ -1,32 +1,58 @@
-"""The state of each service of an application, for the terminal and the web UI. Pure."""
+"""The record of one service, which the terminal, the web UI and the printed messages all read. Pure.
 
-import json
+A target keeps one record for each service, observes its containers, and calls these transitions:
+
+| transition | from | to |
+| --- | --- | --- |
+| ``reset`` | any state | ``STARTING``, and all that follows is reported again |
+| ``wait`` | any state | ``STARTING``, with the reason |
+| ``settle`` | any state | ``READY`` or ``COMPLETED`` |
+| ``unsettle`` | ``READY`` or ``COMPLETED`` | ``STARTING`` |
+| ``fail`` | any state | ``FAILED``, with the problem |
+
+``unsettle`` does not leave ``FAILED``, so a crash loop is a failure also during its short runs. The containers do not
+show whether they run the saved code: ``with_builds`` adds that, and only it gives a service the state ``BUILDING``.
+"""
+
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal
+from enum import StrEnum
 
 from knarr.ctl.dev.project.documents import Key
-from knarr.ctl.lib.printing.table import render
 from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Delay
 
-VERSION = 1
-ERROR_CHARACTERS_MAX = 4000
-LOG_CHARACTERS_MAX, ALL_LOGS_CHARACTERS_MAX = 16_000, 120_000
-"""Of one build log and of all, which must fit into a ConfigMap."""
+STARTUP_S = 30.0
+"""How long a service may stay unready without a failed container."""
+STABLE_S = 5.0
+"""How long a container must run after a restart to count as ready."""
+CHECK_S = 2.0
+URL_TIMEOUT_S = 15.0
 
-State = Literal["building", "starting", "ready", "completed", "failed"]
+_COUNTS_AND_TIMES = re.compile(r"\d+\w*( restarts?)?")
 
 
-@dataclass(frozen=True)
+class State(StrEnum):
+    """The values are shown to users, and stored for the web UI."""
+
+    BUILDING = "building"
+    STARTING = "starting"
+    READY = "ready"
+    COMPLETED = "completed"
+    FAILED = "failed"
+
+
+@dataclass
 class ServiceStatus:
-    """A workload, or an image that no workload uses yet. ``images`` names the services that it is built from."""
+    """A workload, a service on the engine, or an image that neither uses."""
 
     name: str
-    state: State
+    state: State = State.STARTING
     images: Sequence[str] = ()
+    """The services of the project that it is built from."""
     error: str = ""
+    """Why it has failed, or what it waits for."""
     urls: Sequence[str] = ()
     pods: Sequence[str] = ()
     build: Build = field(default_factory=Build)
@@ -34,6 +60,10 @@ class ServiceStatus:
     workload: Key | None = None
     containers: Sequence[Mapping[str, str]] = ()
     """On the engine: the ``id`` and ``name`` of each."""
+    announced: State | None = None
+    """The settled state that has been printed, unless the service has left it since."""
+    reported: frozenset[str] = frozenset()
+    """The problems that have been printed since it was last settled, without their counts and times."""
 
     @property
     def url(self) -> str:
@@ -45,103 +75,64 @@ class ServiceStatus:
     @property
     def is_settled(self) -> bool:
         """Whether it needs nothing more."""
-        return self.state in ("ready", "completed")
+        return self.state in (State.READY, State.COMPLETED)
+
+    def reset(self) -> None:
+        """Start over, because its containers are being changed."""
+        self.state, self.error = State.STARTING, ""
+        self.announced, self.reported = None, frozenset()
+
+    def wait(self, reason: str) -> None:
+        """Record that it waits for something else, which is not a problem."""
+        self.state, self.error = State.STARTING, reason
+
+    def settle(self, state: State) -> None:
+        """Record that it is ready, or has completed."""
+        self.state, self.error, self.reported = state, "", frozenset()
+
+    def unsettle(self) -> None:
+        """Record that it is not ready, for no known reason."""
+        if self.is_settled:
+            self.state = State.STARTING
+
+    def fail(self, problem: str, identity: str = "") -> bool:
+        """Record a problem, and return whether it is new. ``identity`` replaces it in that comparison."""
+        identity = _COUNTS_AND_TIMES.sub("", identity or problem)
+        is_new = identity not in self.reported
+        self.state, self.error = State.FAILED, problem
+        self.announced, self.reported = None, self.reported | {identity}
+        return is_new
+
+    def announce(self) -> str:
+        """The words to print after the name of a settled service. Empty if they have been printed."""
+        if not self.is_settled or self.announced is self.state:
+            return ""
+        self.announced = self.state
+        return "is ready" if self.state is State.READY else "has completed"
 
 
 def with_builds(
     workloads: Sequence[ServiceStatus], builds: Mapping[str, Build], delays: Mapping[str, Delay]
 ) -> list[ServiceStatus]:
-    """The workloads and the images of ``builds``, by name. A workload that lacks a saved change is not ready."""
+    """Copies of the records, and one for each other image of ``builds``, sorted by name."""
     used = {name for workload in workloads for name in (workload.name, *workload.images)}
-    images = [ServiceStatus(name, "starting", [name]) for name in builds if name not in used]
-    if workloads:  # a base image has no workload to wait for
-        images = [replace(image, state="completed") for image in images]
-    statuses = []
-    for status in sorted([*workloads, *images], key=lambda status: status.name):
-        own = [builds[name] for name in (*status.images, status.name) if name in builds]
-        # A running or failed build must not be hidden by another image that was built later.
-        build = max(own, key=lambda build: (build.is_running, bool(build.error), build.finished_at), default=Build())
-        if build.is_running:
-            status = replace(status, state="building", error="")
-        elif build.error:
-            status = replace(status, state="failed", error=build.error)
-        elif delay := next((delays[name] for name in status.images if name in delays), None):
-            status = replace(status, state="failed" if delay.is_failure else "starting", error=delay.reason)
-        statuses.append(replace(status, build=build, has_build=bool(own)))
-    return statuses
+    state = State.COMPLETED if workloads else State.STARTING  # a base image has no workload to wait for
+    images = [ServiceStatus(name, state, [name]) for name in builds if name not in used]
+    statuses = sorted([*workloads, *images], key=lambda status: status.name)
+    return [_with_build(status, builds, delays) for status in statuses]
 
 
-def summary_lines(statuses: Sequence[ServiceStatus], columns: int, lines: int) -> list[str]:
-    """Each service with its number, its state, and its problem or URLs. If ``lines`` are too few, they share lines."""
-    width, digits = max((len(status.name) for status in statuses), default=0), len(str(len(statuses)))
-    if len(statuses) <= lines:
-        return [
-            f"{number:{digits}} {item.name:{width}}  {item.state:9}  {_cause(item) or ' '.join(item.urls)}".rstrip()
-            for number, item in enumerate(statuses, 1)
-        ]
-    rows: list[str] = []
-    for number, status in enumerate(statuses, 1):
-        text = f"{number} {status.name} {status.url if status.is_settled else f'({status.state})'}".rstrip()
-        if rows and len(joined := f"{rows[-1]} | {text}") <= columns:
-            rows[-1] = joined
-        else:
-            rows.append(text)
-    return rows
-
-
-def table(statuses: Sequence[ServiceStatus], now: float) -> str:
-    """All services, numbered for the keys that select one."""
-    rows = [
-        [
-            str(number),
-            status.name,
-            status.state,
-            _last_build(status.build, now),
-            _cause(status) or " ".join(status.urls),
-        ]
-        for number, status in enumerate(statuses, 1)
-    ]
-    return render(["KEY", "SERVICE", "STATE", "LAST BUILD", "URL OR PROBLEM"], rows).rstrip("\n")
-
-
-def _cause(status: ServiceStatus) -> str:
-    """A build's error comes after its output, and a workload's before its details."""
-    lines = status.error.splitlines() or [""]
-    return lines[-1] if status.build.error else lines[0]
-
-
-def _last_build(build: Build, now: float) -> str:
-    if not build.finished_at:
-        return "-"
-    age_s = int(now - build.finished_at)
-    return f"{build.seconds:.1f}s, {f'{age_s}s' if age_s < 120 else f'{age_s // 60}m'} ago"
-
-
-def to_document(project: Mapping[str, str], error: str, statuses: Sequence[ServiceStatus]) -> str:
-    """The JSON that the web UI reads. ``project`` has its name, its directory and where it runs."""
-    log_size = min(LOG_CHARACTERS_MAX, ALL_LOGS_CHARACTERS_MAX // (sum(item.has_build for item in statuses) or 1))
-    services = [
-        {
-            "name": status.name,
-            "state": status.state,
-            "builtAt": int(status.build.finished_at),
-            "buildSeconds": round(status.build.seconds, 1),
-            "error": status.error[-ERROR_CHARACTERS_MAX:],
-            "urls": status.urls,
-            "pods": status.pods,
-            "url": status.url,
-            "workload": status.workload and status.workload._asdict(),
-            "containers": status.containers,
-            "canRebuild": status.has_build,
-            **_build_log(status.build, log_size),
-        }
-        for status in statuses
-    ]
-    error = error[-ERROR_CHARACTERS_MAX:]
-    return json.dumps({"version": VERSION, **project, "canRebuild": True, "error": error, "services": services})
-
-
-def _build_log(build: Build, size: int) -> dict[str, object]:
-    log = build.log[-size:]
-    errors = [number for number, line in enumerate(log.split("\n")) if build.error and line.startswith("error: ")]
-    return {"buildFailed": bool(build.error), "buildLog": log, "buildErrorLine": max(errors, default=-1)}
+def _with_build(status: ServiceStatus, builds: Mapping[str, Build], delays: Mapping[str, Delay]) -> ServiceStatus:
+    """A service that lacks a saved change is not ready."""
+    own = [builds[name] for name in (*status.images, status.name) if name in builds]
+    # A running or failed build must not be hidden by another image that was built later.
+    build = max(own, key=lambda build: (build.is_running, bool(build.error), build.finished_at), default=Build())
+    delay = next((delays[name] for name in status.images if name in delays), None)
+    status = replace(status, build=build, has_build=bool(own))
+    if build.is_running:
+        return replace(status, state=State.BUILDING, error="")
+    if build.error:
+        return replace(status, state=State.FAILED, error=build.error)
+    if delay:
+        return replace(status, state=State.FAILED if delay.is_failure else State.STARTING, error=delay.reason)
+    return status

@@ -19,9 +19,9 @@ from knarr.ctl.dev.plan.placement import Presence
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.engine import decisions
 from knarr.ctl.dev.targets.engine.decisions import MOUNT, RUN, TRANSFER, Labels
+from knarr.ctl.dev.targets.mounts import DEPENDENCY_DIRECTORIES
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin, project_id
 from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_choice, format_take_over
-from knarr.ctl.dev.targets.pods.compose.continuity import DEPENDENCY_DIRECTORIES
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.build_order import full_name

@@ -11,10 +11,12 @@ from knarr.control.api.kinds import KNOWN
 from knarr.control.api.serialization.documents import from_json
 from knarr.control.client import errors
 from knarr.ctl.dev.command import _exclusive
+from knarr.ctl.dev.plan.exposure import exposed_objects
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
-from knarr.ctl.dev.targets.pods.report import Reporter, exposed_objects
+from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.templates import Version, prepare
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.build_order import in_build_order, sharing_build, with_dependents
@@ -179,7 +181,7 @@ async def test_removed_manifests_delete_only_own_objects_without_data():
         manifest("PersistentVolumeClaim", "c"),
         manifest("Namespace", "n"),
     ]
-    objects = Objects(server := Server(foreign), "p")
+    objects = Applier(Objects(server := Server(foreign), "p"))
     await objects.apply(documents, False, True)
     await objects.apply([], False, True)
     assert server.objects.keys() == {"foreign", "c", "n"}
@@ -191,7 +193,7 @@ async def test_a_compose_project_does_not_overwrite_objects_of_others(applicatio
     existing = deepcopy(documents[0])
     existing["metadata"]["labels"] = labels
     with pytest.raises(CtlError, match=message):
-        await Objects(Server(existing), "p").apply(documents, True, True)
+        await Applier(Objects(Server(existing), "p")).apply(documents, True, True)
 
 
 def test_an_init_container_gets_the_image_of_its_own_service(application):
@@ -221,7 +223,7 @@ def test_only_one_loop_runs_for_a_project(tmp_path):
 async def test_a_job_replaces_the_deployment_of_an_earlier_run(application, owner, is_deleted):
     documents = application({"compose.yaml": "services: {a: {image: a, restart: 'no'}}"}).documents
     server = Server(deployment("a") | {"metadata": {"name": "a", "labels": {PROJECT: owner}}})
-    await Objects(server, "p").apply([item for item in documents if item["kind"] == "Job"], True, True)
+    await Applier(Objects(server, "p")).apply([item for item in documents if item["kind"] == "Job"], True, True)
     assert isinstance(server.objects["a"], Deployment) != is_deleted
 
 
@@ -254,11 +256,11 @@ async def test_an_operators_sample_waits_for_its_webhook(operator, monkeypatch):
                 raise self.failure
             return await super().create(obj)
 
-    monkeypatch.setattr("knarr.ctl.dev.targets.pods.objects.objects.RETRY_S", 0)
+    monkeypatch.setattr("knarr.ctl.dev.targets.pods.objects.applier.RETRY_S", 0)
     assert [*operator.services_by_image] == ["controller"]
     assert [workload.key.name for workload in prepare(operator.documents, "p", operator.service_of, {})] == ["manager"]
     assert not [*exposed_objects(operator.documents)]
-    objects = Objects(server := Guarded(), "p")
+    objects = Applier(Objects(server := Guarded(), "p"))
     await objects.apply(operator.documents, False, True)
     await objects.apply_postponed()
     assert [*server.objects] == ["jobs.dev.test", "hooks", "manager", "checks"]

@@ -7,7 +7,7 @@ import pytest
 
 from knarr.ctl.dev.project.documents import key_of
 from knarr.ctl.dev.targets.pods.helm.generated import annotate, hash_inputs, keep_values, may_be_random
-from knarr.ctl.dev.targets.pods.objects.objects import with_encoded_data
+from knarr.ctl.dev.targets.pods.objects.rules import with_encoded_data
 
 
 def manifest(kind, name, **fields):

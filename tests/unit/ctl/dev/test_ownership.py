@@ -20,6 +20,7 @@ from knarr.ctl.dev.project.documents import key_of
 from knarr.ctl.dev.targets.engine.resources import LabeledUp, Resources
 from knarr.ctl.dev.targets.origin import Identity, Origin, project_id, read_identity
 from knarr.ctl.dev.targets.ownership import Mark, Verdict, decide, format_choice, plan_takeover
+from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.takeover import settle_ownership
 from knarr.ctl.lib.errors import CtlError
@@ -155,8 +156,9 @@ class World:
             return {mount["Name"] for mount in container.summary["Mounts"]}
         document = deepcopy(MANIFESTS[target == "stateful set"])
         document["metadata"]["namespace"] = namespace
-        await objects.recover([document], {key_of(document)})
-        await objects.apply([document], False, True)
+        applier = Applier(objects)
+        await applier.recover([document], {key_of(document)})
+        await applier.apply([document], False, True)
         key = PersistentVolumeClaim, namespace, "rows" if target == "claim" else "data-db-0"
         if key not in self.cluster.objects:  # as the controller does
             (template,) = self.cluster.objects[StatefulSet, namespace, "db"].spec.volumeClaimTemplates

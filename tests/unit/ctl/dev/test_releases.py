@@ -17,7 +17,8 @@ from knarr.ctl.dev.targets.pods.helm import ownership
 from knarr.ctl.dev.targets.pods.helm.decisions import Action, hooks_that_ran, is_of_release, plan_object
 from knarr.ctl.dev.targets.pods.helm.rendered import objects_of
 from knarr.ctl.dev.targets.pods.helm.revision import Request, prepare_revision
-from knarr.ctl.dev.targets.pods.objects.objects import RESOURCE_POLICY, Objects
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.objects.rules import RESOURCE_POLICY
 from knarr.ctl.lib.errors import CtlError
 
 CLAIM, RELEASE = "PersistentVolumeClaim", {RELEASE_NAMESPACE: "n", RELEASE_NAME: "shop"}

@@ -7,6 +7,7 @@ import pytest
 from knarr.control.insight.docker_subject import Container
 from knarr.ctl.dev.plan.placement import Presence, choose_placement
 from knarr.ctl.dev.targets.engine.report import Reporter, state_of
+from knarr.ctl.dev.targets.engine.service import EngineService
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.watch.dependencies import awaited_build
@@ -106,5 +107,5 @@ def test_a_container_is_ready_only_with_evidence(settings, state):
 @pytest.mark.parametrize(("replicas", "is_met"), [(0, True), (1, False)])
 def test_a_removed_container_meets_no_condition(tmp_path, condition, replicas, is_met):
     reporter = Reporter(SimpleNamespace(layout=SimpleNamespace(state_dir=tmp_path)), None)
-    reporter.check("db", [], replicas, is_outdated=False, absent=())
-    assert reporter.meets("db", condition) is is_met
+    reporter.check(service := EngineService("db"), [], replicas, is_outdated=False)
+    assert service.meets(condition) is is_met

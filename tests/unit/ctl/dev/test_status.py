@@ -4,9 +4,10 @@ import json
 
 import pytest
 
+from knarr.ctl.dev.display.summary import summary_lines
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.dev.project.selection import select_services
-from knarr.ctl.dev.targets.status import ServiceStatus, summary_lines, with_builds
+from knarr.ctl.dev.targets.status import ServiceStatus, with_builds
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Delay

@@ -11,13 +11,11 @@ from hashlib import sha256
 from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import add_metadata
+from knarr.ctl.dev.targets.mounts import DEPENDENCY_DIRECTORIES
 from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX, claim_spec
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.watch.rules import is_below
-
-DEPENDENCY_DIRECTORIES = ("node_modules", "bower_components", "vendor", ".venv", "venv", "site-packages", "deps")
-"""A volume of such a name has installed packages. Each pod gets them from its image, or a rebuild would not add one."""
 
 
 def unnamed_volumes(service: Service, workload: Document, image: Document) -> list[str]:

@@ -6,7 +6,6 @@ host, and changes the documents before each apply. For manifests it does nothing
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 
 from knarr.control.api import meta
 from knarr.control.api.serialization.documents import Document
@@ -16,6 +15,7 @@ from knarr.control.insight.progress import WAITING
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import PROJECT, Key, add_metadata, key_of, template_of
+from knarr.ctl.dev.targets.mounts import file_inode
 from knarr.ctl.dev.targets.pods.compose import ports
 from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.compose.volumes import ServiceVolumes
@@ -173,10 +173,3 @@ class ComposeDeployment:
                 live = run_blocking(self._client.get(Deployment, key.name, key.namespace))
             return live if live.spec.template.metadata.annotations.get(REVISION) == workload.revision else None
         return None
-
-
-def file_inode(path: str) -> int:
-    """The inode of a regular file; 0 for anything else."""
-    with suppress(OSError):
-        return Path(path).stat().st_ino if Path(path).is_file() else 0
-    return 0

@@ -14,7 +14,7 @@ from knarr.ctl.client.helm.history import Record, release_of
 from knarr.ctl.client.objects.charts import HOOK, INSTALL_EVENTS, UPGRADE_EVENTS, hook_events
 from knarr.ctl.dev.project.documents import CHART, PROJECT, Key, key_of
 from knarr.ctl.dev.targets.pods.helm.rendered import objects_of, to_yaml
-from knarr.ctl.dev.targets.pods.objects.objects import CLAIM, SHARED_KINDS, is_kept, key_of_object
+from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, SHARED_KINDS, is_kept, key_of_object
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod
 

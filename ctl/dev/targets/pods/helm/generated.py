@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.helm.history import Record
 from knarr.ctl.dev.project.documents import Key, add_metadata, key_of
-from knarr.ctl.dev.targets.pods.objects.objects import CLAIM, RESOURCE_POLICY, with_encoded_data
+from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, RESOURCE_POLICY, with_encoded_data
 
 INPUTS = "knarr.dev/generated-from"
 """An annotation of objects with random values: the ``hash_inputs`` that they were last deployed with."""

@@ -24,7 +24,8 @@ from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.dev.targets.pods.helm import decisions
 from knarr.ctl.dev.targets.pods.helm.decisions import DELETE_EVENTS
 from knarr.ctl.dev.targets.pods.helm.rendered import deploy_arguments, objects_of, render, write_chart
-from knarr.ctl.dev.targets.pods.objects.objects import CLAIM, RESOURCE_POLICY, SHARED_KINDS, Objects, is_kept
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, RESOURCE_POLICY, SHARED_KINDS, is_kept
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.protos.k8s.batch_v1_pb2 import Job

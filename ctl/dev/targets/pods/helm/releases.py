@@ -27,12 +27,13 @@ from knarr.control.client import Client
 from knarr.ctl.client.helm.program import Helm
 from knarr.ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, hook_events, wait_until_established
 from knarr.ctl.dev.project.application import Application
-from knarr.ctl.dev.project.documents import Key, chart_of, key_of, template_of
+from knarr.ctl.dev.project.documents import WEBHOOK_KINDS, Key, chart_of, key_of, template_of
 from knarr.ctl.dev.project.selection import providers
 from knarr.ctl.dev.targets.pods.helm import ownership
 from knarr.ctl.dev.targets.pods.helm.rendered import deploy_arguments, write_chart
 from knarr.ctl.dev.targets.pods.helm.revision import Prepare, Request, Revision, prepare_revision
-from knarr.ctl.dev.targets.pods.objects.objects import WEBHOOK_FAILURES, WEBHOOK_KINDS, Objects
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.objects.rules import WEBHOOK_FAILURES
 from knarr.ctl.dev.targets.pods.templates import Version, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.lib.errors import explain
@@ -94,12 +95,15 @@ class Releases:
         """Whether helm has deployed all releases as they were saved."""
         return all(state.is_deployed for state in self._states)
 
-    def reset(self, application: Application, defined: Sequence[Document]) -> None:
-        """Start on a loaded application, and delete what it no longer has. ``defined`` includes unselected objects."""
+    def reset(self, application: Application, defined: Sequence[Document], has_found_charts: bool = False) -> None:
+        """Start on a loaded application, and delete what it no longer has.
+
+        ``defined`` includes the unselected objects. ``has_found_charts``: an earlier run has left objects of a release.
+        """
         self.close()
         selected, had_releases = {*map(key_of, application.documents)}, bool(self._states)
         names = [(release.namespace, release.name) for release in application.releases]
-        if names or had_releases or self._objects.has_found_charts:
+        if names or had_releases or has_found_charts:
             run_blocking(ownership.prune(self._client, self._objects, names, {*map(key_of, defined)}))
         self._application, self._states = application, []
         for number, release in enumerate(application.releases, 1):

@@ -16,6 +16,7 @@ from knarr.ctl.dev.targets.pods.helm import decisions, generated, ownership
 from knarr.ctl.dev.targets.pods.helm.decisions import Action
 from knarr.ctl.dev.targets.pods.helm.rendered import objects_of, render
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.objects.replacement import make_way
 from knarr.ctl.dev.targets.pods.templates import Workload
 from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
@@ -82,7 +83,7 @@ async def prepare_revision(client: Client, objects: Objects, request: Request) -
     attempted: dict[Key, Document] = {}
     for failed in history.failed:
         attempted |= _attempted(record_of(failed), is_upgrade)
-    await objects.make_way([item for item in documents if not hook_events(item)], deployed, attempted)
+    await make_way(objects, [item for item in documents if not hook_events(item)], deployed, attempted)
     # helm deletes what a revision lacks, so the skipped objects are repeated in their earlier form.
     documents += [item for key, item in (deployed | attempted).items() if key in request.skipped]
     if history.deployed:

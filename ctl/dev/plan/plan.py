@@ -1,0 +1,94 @@
+"""Makes the plan: the value that ``--dry-run`` prints, and that a target of the edit loop executes.
+
+A ``Request`` stays the same for a whole run. Each change to a file that defines the application makes a new ``Plan``
+from it. No plan is changed afterwards, so a target recognizes a new one by its identity.
+"""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from knarr.control.api.serialization.documents import Document
+from knarr.ctl.client.objects.charts import Release
+from knarr.ctl.dev.plan.placement import ENGINE, Placement
+from knarr.ctl.dev.project.application import (
+    Application,
+    HookRunner,
+    assign_namespaces,
+    load_application,
+    load_compose_project,
+)
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.selection import select_services
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.progress import warn
+
+
+@dataclass(frozen=True)
+class Request:
+    """What the user has asked for, and where it is to run."""
+
+    selection: Selection
+    directory: Path
+    placement: Placement
+    release: Release
+    """The cluster and the default namespace. Charts are rendered for them."""
+    namespace: str | None = None
+    """The namespace of ``-n``, which all objects must have."""
+    project_name: str = ""
+    """The name of the Compose project on the engine; empty for the one that its files give it."""
+
+
+@dataclass(frozen=True)
+class Plan:
+    """What to build, deploy, watch and forward. On the engine, the application has no objects."""
+
+    application: Application
+    """The selected part of the application."""
+    defined_objects: Sequence[Document] = ()
+    defined_services: Collection[str] = ()
+    """These two include what is not selected, which is neither deployed nor deleted."""
+
+    @property
+    def project(self) -> Project:
+        """The services whose images are built and watched."""
+        return self.application.project
+
+
+def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None = None) -> Plan:
+    """Read the project, and add the files that define it to ``sources``, also after a failure. Raises CtlError."""
+    if request.placement.runs_on == ENGINE:
+        return _plan_for_engine(request, sources)
+    selection, release = request.selection, request.release
+    application = load_application(selection, request.directory, sources, release, request.namespace, run_hooks)
+    assign_namespaces(application.documents, release.namespace, request.namespace)
+    selected = select_services(application, selection.services)
+    return Plan(selected, application.documents, {*application.project.services})
+
+
+def _plan_for_engine(request: Request, sources: set[Path]) -> Plan:
+    selection = request.selection
+    project = load_compose_project(selection, request.directory, sources)
+    if project is None:
+        fail("the Compose file is gone: restore it, or start 'ctl dev' again")
+    if request.project_name not in ("", project.name):  # the names of resources and variables depend on it
+        options = Options([*map(str, project.files)], request.project_name, profiles=selection.profiles)
+        project = load(options, request.directory, project.variables, warn, (), sources)
+    if not project.services:
+        fail("no service selected: activate a profile with --profile")
+    names = [find_service(name, project.services) for name in selection.services]
+    application = Application(project.choose(names), documents=[], is_converted=True)
+    return Plan(application, defined_services={*project.services})
+
+
+def find_service(name: str, known: Collection[str]) -> str:
+    """The service with this name, which may be spelled as that of its workload would be. Raises CtlError."""
+    if name in known:
+        return name
+    for other in known:
+        if object_name(other) == object_name(name):
+            return other
+    fail(f"there is no service {name}: the application has {', '.join(sorted(known))}")

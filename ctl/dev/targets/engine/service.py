@@ -1,0 +1,103 @@
+"""The record of a service on the engine: its status, and how far its deployment has come. Pure.
+
+| phase | the service | until | and is then |
+| --- | --- | --- | --- |
+| ``NEW`` | waits for its first build | ``schedule`` | ``PENDING`` |
+| ``PENDING`` | pulls its image, and waits for its ``depends_on`` | ``begin_start`` | ``STARTING`` |
+| ``STARTING`` | has a thread that replaces its outdated containers | ``finish_start`` | ``STARTED`` |
+| ``STARTED`` | is checked, and gets synced files | ``schedule`` | ``PENDING`` |
+| ``ABORTED`` | could not be pulled or started | ``schedule`` | ``PENDING`` |
+
+``schedule`` applies in every phase, and ``abort`` while it is pending or starting. The old containers run until they
+are replaced.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from knarr.control.insight.docker_subject import Container
+from knarr.ctl.dev.targets.start_order import COMPLETED, HEALTHY
+from knarr.ctl.dev.targets.status import ServiceStatus, State
+
+
+class Phase(Enum):
+    """See the module's table."""
+
+    NEW = auto()
+    PENDING = auto()
+    STARTING = auto()
+    STARTED = auto()
+    ABORTED = auto()
+
+
+@dataclass
+class EngineService(ServiceStatus):
+    """All that the target knows of one service."""
+
+    phase: Phase = Phase.NEW
+    inputs: object = None
+    """What it was last deployed from."""
+    needs_pull: bool = False
+    needs_restart: bool = False
+    """Whether its next start restarts the containers even if they are up to date."""
+    has_started: bool = False
+    """Whether any start of this run has succeeded."""
+    is_late: bool = False
+    """Whether it has had to wait for its first image, and has not started yet."""
+    started_without: frozenset[str] = frozenset()
+    """The services that were late when it started."""
+    lacks_service: bool = False
+    """Whether it has failed for lack of one of them, which is shown as a wait."""
+    inodes: Mapping[str, int] = field(default_factory=dict)
+    """Those of its mounted files when it started."""
+    inspected: Sequence[Container] = ()
+    summary: object = None
+    """The IDs and states of its containers at the last check; None before the first."""
+    next_check: float = 0
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it has failed, also for lack of another service."""
+        return self.state is State.FAILED or self.lacks_service
+
+    @property
+    def lacks_health_check(self) -> bool:
+        """Whether it runs, but can never become healthy."""
+        return any(container.is_running and not container.health for container in self.inspected)
+
+    def meets(self, condition: str) -> bool:
+        """Whether it met a condition of ``depends_on`` at its last check."""
+        if self.summary is None:
+            return False
+        if condition in (COMPLETED, HEALTHY) and not self.inspected:
+            return self.state is State.COMPLETED  # it has no replicas; else its container was removed
+        if condition == COMPLETED:
+            return all(item.state["Status"] == "exited" and not item.state["ExitCode"] for item in self.inspected)
+        return condition != HEALTHY or all(item.is_running and item.health == "healthy" for item in self.inspected)
+
+    def reset(self) -> None:
+        """Also forget the last check."""
+        super().reset()
+        self.inspected, self.summary, self.lacks_service = (), None, False
+
+    def schedule(self, restarts: bool = False) -> None:
+        """Have its containers brought up to date, and restarted in any case if it ``restarts``."""
+        reason = self.error if self.phase is Phase.PENDING else ""
+        self.reset()
+        self.wait(reason)
+        self.phase = Phase.PENDING
+        self.needs_restart |= restarts
+
+    def begin_start(self, inodes: Mapping[str, int], late: Collection[str]) -> None:
+        """Record that a thread starts it, although the ``late`` services do not run yet."""
+        self.phase, self.error, self.needs_restart = Phase.STARTING, "", False
+        self.inodes, self.started_without = inodes, frozenset(late) - {self.name}
+
+    def finish_start(self) -> None:
+        """Record that the thread has succeeded."""
+        self.phase, self.has_started, self.is_late = Phase.STARTED, True, False
+
+    def abort(self) -> None:
+        """Give up until it is scheduled again."""
+        self.phase = Phase.ABORTED
