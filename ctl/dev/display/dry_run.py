@@ -5,68 +5,35 @@ import json
 import shlex
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, redirect_stderr
+from contextlib import redirect_stderr
 from os.path import relpath
 from pathlib import Path
 from typing import Any
 
-from knarr.control.api.custom.definitions import kinds_of
-from knarr.control.api.kinds import KINDS, KNOWN
-from knarr.control.client.http.discovery import synthesize_definitions
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
 from knarr.ctl.dev.plan.placement import ENGINE, PLACES, PODS, Placement, choose_placement
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.plan.steps import Step, list_builds, list_forwards, list_objects, list_watches, shorten
 from knarr.ctl.dev.project.application import load_compose_project
 from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.custom_kinds import any_custom_kind
 from knarr.ctl.dev.project.startup import settle_files
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.sanitize import printable
-from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.rules import ALL_FILES
-from knarr.protos.knarr.cluster_pb2 import Resource
-
-_VERSIONS = [
-    f"v{major}{stage}" for major in "123" for stage in ("", *(s + n for s in ("alpha", "beta") for n in "1234"))
-]
 
 
 def print_plan(selection: Selection, namespace: str, is_explicit: bool, run_on: str, as_json: bool) -> None:
     """Print the plan for the current directory. ``is_explicit``: the namespace is from ``-n``. Raises CtlError."""
     messages = io.StringIO()
     try:
-        with redirect_stderr(messages), _any_custom_kind():
+        with redirect_stderr(messages), any_custom_kind():
             plan = _describe_plan(selection, Release(NO_CLUSTER, namespace), namespace if is_explicit else None, run_on)
     finally:
         sys.stderr.write(messages.getvalue())
     plan["messages"] = messages.getvalue().splitlines()
     cli.echo(json.dumps(plan, indent=2) if as_json else printable("\n".join(_format_plan(plan))))
-
-
-@contextmanager
-def _any_custom_kind() -> Iterator[None]:
-    """Assume that the cluster has the CRDs that the application does not define."""
-    assumed: list[str] = []
-
-    def assume(name: str) -> None:
-        kind, _, group = name.partition(".")
-        if "." in group and all(group != known.group for known in KINDS):
-            warn(f"{kind} of {group} is not a built-in kind: install its CustomResourceDefinition before you deploy")
-            # The lookup names no version, and there is no cluster to ask, so all usual versions are defined.
-            types = ({"api_version": f"{group}/{version}", "kind": kind} for version in _VERSIONS)
-            resources = (Resource(type=item, plural=f"{kind.lower()}s", namespaced=True) for item in types)
-            definitions = (item for resource in resources for item in synthesize_definitions([resource], ()))
-            KNOWN.define(name, [item for definition in definitions for item in kinds_of(definition)])
-            assumed.append(name)
-
-    previous, KNOWN.ask = KNOWN.ask, assume
-    try:
-        yield
-    finally:
-        KNOWN.ask = previous
-        for name in assumed:
-            KNOWN.define(name, ())
 
 
 def _describe_plan(selection: Selection, release: Release, namespace: str | None, run_on: str) -> dict[str, Any]:

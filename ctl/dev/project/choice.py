@@ -1,14 +1,22 @@
 """Chooses the files that define the application: by the flags, in the usual places, or else by a search."""
 
 import os
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from knarr.ctl.client.objects.charts import is_chart
 from knarr.ctl.client.objects.manifests import Kustomization
-from knarr.ctl.dev.project.discovery.candidates import Format, clear_choice, find_candidates, format_commands
+from knarr.ctl.dev.project.discovery.candidates import (
+    Format,
+    clear_choice,
+    find_candidates,
+    format_commands,
+    require_choice,
+)
 from knarr.ctl.dev.project.discovery.files import is_compose_file, is_skaffold_file
+from knarr.ctl.dev.project.questions import Flag
 from knarr.ctl.dev.project.skaffold.config import NAMES as SKAFFOLD_NAMES
 from knarr.ctl.dev.project.sources import MANIFEST_DIRECTORIES, find_charts, find_manifests
 from knarr.ctl.lib.errors import fail
@@ -37,11 +45,24 @@ class Selection:
     modules: Sequence[str] = ()
     may_search: bool = True
     may_use_skaffold: bool = True
+    may_copy_examples: bool = True
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    chart_values: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """These two are the user's answers for Compose and for Helm. They may be secrets, and are never printed."""
 
     @property
     def needs_chart(self) -> bool:
         """Whether one of the flags is for Helm."""
         return bool(self.values or self.settings or self.release)
+
+    def with_flags(self, flags: Iterable[Flag]) -> "Selection":
+        """The selection with more flags. It ignores those that it already has, and those that select nothing."""
+        fields = {"-f": "files", "-k": "files", "--image": "images", "--profile": "profiles", "--set": "settings"}
+        values: dict[str, Any] = {name: [*getattr(self, name)] for name in fields.values()}
+        for flag, value in flags:
+            if flag in fields and value not in values[fields[flag]]:
+                values[fields[flag]].append(Kustomization(value) if flag == "-k" else value)
+        return replace(self, **values)
 
     def arguments(self) -> list[str]:
         """The arguments of ``ctl dev`` that make this selection."""
@@ -139,7 +160,8 @@ def _search(selection: Selection, directory: Path) -> Choice:
         note = f"Running as '{best.command}', because {reason}.{others}"
         return replace(_classify(best.files, reason), note=note, is_searched=True)
     if candidates:
-        fail(f"which application should run? Choose one:{format_commands(commands)}")
+        options = [item.option for item in candidates]
+        require_choice("which application should run? Choose one:", options, "Which application should run?")
     if selection.needs_chart:
         return Choice("")
     remedy = "change to the application's directory, or specify its manifests or its Helm chart with -f or -k"

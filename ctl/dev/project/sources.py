@@ -1,7 +1,6 @@
 """Finds and reads the manifests and charts of an application, and lists the files that must be watched for them."""
 
 import os
-import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -10,10 +9,12 @@ from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import CHART_FILE, Release, is_chart
 from knarr.ctl.client.objects.manifests import HEAD_BYTES, Kustomization, has_objects, manifest_paths, read_manifests
 from knarr.ctl.dev.project.charts import read_releases
-from knarr.ctl.dev.project.discovery.candidates import format_commands
+from knarr.ctl.dev.project.discovery.candidates import require_choice
 from knarr.ctl.dev.project.discovery.files import is_manifest, is_other_configuration
+from knarr.ctl.dev.project.placeholders import ask_for_value, set_flag
+from knarr.ctl.dev.project.questions import EnterVariable, UnansweredError, option_for
 from knarr.ctl.lib.console.text_files import SUFFIXES
-from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.rules import FILES_WITH_OBJECTS
@@ -52,8 +53,9 @@ def find_charts(directory: Path) -> list[str]:
         charts += [parent] if is_chart(parent) else sorted(file.parent for file in parent.glob(f"*/{CHART_FILE}"))
     names = [str(chart.relative_to(directory)) for chart in charts]
     if len(names) > 1:
-        commands = format_commands([shlex.join(["ctl", "dev", "-f", name]) for name in names])
-        fail(f"which Helm chart is the application? Choose one:{commands}")
+        options = [option_for(("-f", name)) for name in names]
+        options.append(option_for(*(("-f", name) for name in names), note="all of them"))
+        require_choice("which Helm chart is the application? Choose one:", options, "Which Helm chart should run?")
     return names
 
 
@@ -64,8 +66,30 @@ def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -
     if not files and not charts:
         fail(f"no objects in {', '.join(names)}")
     documents = [manifest.document for manifest in read_manifests(files, sources=sources)] if files else []
-    rendered, releases = read_releases([replace(release, chart=chart) for chart in charts], sources)
+    releases = [replace(release, chart=chart) for chart in charts]
+    try:
+        rendered, releases = read_releases(releases, sources)
+    except CtlError as err:
+        if questions := _find_required_values(releases, str(err)):
+            raise UnansweredError(questions) from err
+        raise
     return documents + rendered, releases
+
+
+def _find_required_values(releases: Sequence[Release], error: str) -> list[EnterVariable]:
+    """helm reports only the first value that is missing, so each gets a trial value until there is no other."""
+    questions: dict[str, EnterVariable] = {}
+    while True:
+        question = next(filter(None, (ask_for_value(error, release.chart) for release in releases)), None)
+        if question is None or question.name in questions:
+            return [*questions.values()]
+        questions[question.name] = question
+        trials = [set_flag(key, "trial") for key in questions]
+        try:
+            read_releases([replace(release, flags=[*release.flags, *trials]) for release in releases], set())
+            error = ""
+        except CtlError as err:
+            error = str(err)
 
 
 def _without_data(name: str, sources: set[Path]) -> list[str]:

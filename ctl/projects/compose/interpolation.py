@@ -8,6 +8,10 @@ from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX
 
 Warn = Callable[[str], None]
 
+REQUIRED_VARIABLE = re.compile(r"required variable (\w+) is missing a value: (.*)")
+UNSET_VARIABLE = re.compile(r'The "(\w+)" variable is not set')
+"""These two match the error and the warning of ``interpolate``."""
+
 _REFERENCE = re.compile(r"\$(?:(\$)|([A-Za-z_]\w*)|\{)", re.ASCII)
 _BRACE = re.compile("[{}]")
 _BRACED = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)

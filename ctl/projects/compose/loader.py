@@ -5,7 +5,7 @@ Pure, except for reading these files. The caller passes the environment.
 
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -29,16 +29,22 @@ _READER = "reader"
 """The key under which an included service keeps the reader of its project, until its environment is read."""
 _BOOLEAN = "tag:yaml.org,2002:bool"
 
+StandIn = Callable[[Path, str], Path]
+"""Returns the file to read in place of a missing env file of a service, or of .env if the service's name is empty."""
+
 
 @dataclass(frozen=True)
 class Options:
-    """The flags that precede the command."""
+    """The flags that precede the command, and what ``ctl dev`` provides in place of missing input."""
 
     files: Sequence[str] = ()
     project_name: str = ""
     project_directory: str = ""
     env_files: Sequence[str] = ()
     profiles: Sequence[str] = ()
+    defaults: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The values of the variables that the environment and the env files leave empty."""
+    stand_in: StandIn | None = None
 
 
 @dataclass(frozen=True)
@@ -83,6 +89,7 @@ def load(
     if options.files and not options.project_directory:
         start = _absolute(cwd, options.files[0]).parent
     reader = _Reader(start, dict(environment), warn, Budget(), set() if sources is None else sources)
+    reader = replace(reader, stand_in=options.stand_in)
     reads_dot_env = not env_files and not is_true(environment, "COMPOSE_DISABLE_ENV_FILE")
     if env_files or reads_dot_env:
         reader = reader.with_env_files(start, [cwd / name for name in env_files])
@@ -95,6 +102,7 @@ def load(
     if directory != start and reads_dot_env:
         reader = reader.with_env_files(directory)
     reader, variables = replace(reader, directory=directory), reader.variables
+    variables |= {name: value for name, value in options.defaults.items() if not variables.get(name)}
     documents = reader.documents(files)
     name = _project_name(options.project_name or variables.get("COMPOSE_PROJECT_NAME", ""), documents, reader)
     variables["COMPOSE_PROJECT_NAME"] = name
@@ -115,7 +123,7 @@ def load(
         own_reader = untyped.pop(_READER, reader)
         if key not in selected.inactive:
             with _error_context(f'service "{key}"'):
-                _read_environment(untyped, own_reader)
+                _read_environment(key, untyped, own_reader)
     return selected
 
 
@@ -165,7 +173,7 @@ def _project_name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: 
     return name or fail(f"cannot derive a project name from {reader.directory}: set one with -p")
 
 
-def _read_environment(service: Data, reader: "_Reader") -> None:
+def _read_environment(key: str, service: Data, reader: "_Reader") -> None:
     """Replace ``env_file`` and ``label_file`` with their content, and resolve variables that have no value."""
     variables = reader.variables
     inline = {
@@ -178,7 +186,7 @@ def _read_environment(service: Data, reader: "_Reader") -> None:
         reader.sources.add(Path(file["path"]))
         if file.get("required", True) or Path(file["path"]).exists():
             known = {**environment, **{name: value for name, value in inline.items() if value is not None}, **variables}
-            environment |= reader.env_file(Path(file["path"]), known, "format" in file)
+            environment |= reader.env_file(reader.locate(Path(file["path"]), key), known, "format" in file)
     if environment or inline:
         service["environment"] = environment | inline
     for file in reversed(service.pop("label_file", ())):
@@ -200,6 +208,7 @@ class _Reader:
     sources: set[Path]
     including: tuple[Path, ...] = ()
     """The files that include these."""
+    stand_in: StandIn | None = None
     _bases: dict[Path, tuple[Data, list[KeyPath]]] = field(default_factory=dict)
     """Cache of the parsed files that ``extends`` refers to."""
 
@@ -213,12 +222,18 @@ class _Reader:
         self.sources.update(files or [default])
         if not files and (default.is_fifo() or (default.is_symlink() and not default.exists())):
             self.warn(f"{default} is ignored, because it is a pipe or a broken symbolic link: replace it with a file")
-        for file in files or filter(Path.is_file, [default]):
+        for file in files or filter(Path.is_file, [self.locate(default, "")]):
             added |= self.env_file(file, added | self.variables)
         return replace(self, directory=directory, variables=added | self.variables, _bases={})
 
+    def locate(self, file: Path, service: str) -> Path:
+        """An env file, or its stand-in if it does not exist."""
+        return self.stand_in(file, service) if self.stand_in and not os.path.lexists(file) else file
+
     def env_file(self, file: Path, variables: Mapping[str, str], is_raw: bool = False) -> dict[str, str]:
         """The variables that an env file sets."""
+        if file == Path(os.devnull):  # it must not be watched
+            return {}
         self.sources.add(file)
         text = read_text(file, TEXT_MAX)
         with _error_context(file):

@@ -5,12 +5,12 @@ equal. Otherwise the user gets a command for each.
 """
 
 import re
-import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from pathlib import Path
+from typing import NoReturn
 
 from knarr.ctl.client.objects.charts import CHART_FILE
 from knarr.ctl.client.objects.manifests import Kustomization
@@ -24,6 +24,7 @@ from knarr.ctl.dev.project.discovery.files import (
     words_of,
 )
 from knarr.ctl.dev.project.documents import template_of
+from knarr.ctl.dev.project.questions import CHANGE_DIRECTORY, Choose, Option, UnansweredError, option_for
 from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.loader import NAMES, OVERRIDES
@@ -65,12 +66,17 @@ class Candidate:
     """The directory with its Dockerfile, if it seems to be a project of its own."""
 
     @property
+    def option(self) -> Option:
+        """The answer that deploys it."""
+        flag = "-k" if self.format is Format.KUSTOMIZATION else "-f"
+        directory = [(CHANGE_DIRECTORY, str(self.subproject))] if self.subproject.parts else []
+        files = [(flag, str(path.relative_to(self.subproject))) for path in self.paths]
+        return option_for(*directory, *files, note=self.doubt)
+
+    @property
     def command(self) -> str:
         """The command that deploys it."""
-        flag = "-k" if self.format is Format.KUSTOMIZATION else "-f"
-        words = (word for path in self.paths for word in (flag, str(path.relative_to(self.subproject))))
-        prefix = f"cd {shlex.quote(str(self.subproject))} && " if self.subproject.parts else ""
-        return f"{prefix}ctl dev {shlex.join(words)}{self.doubt and f'  # {self.doubt}'}"
+        return self.option.label
 
     @property
     def files(self) -> list[str]:
@@ -130,6 +136,12 @@ def format_commands(commands: Sequence[str], limit: int = COMMANDS_SHOWN) -> str
     """Indented lines, each with a line break before it. Pure."""
     rest = [f"(and {len(commands) - limit} more)"] if len(commands) > limit else []
     return "".join(f"\n  {line}" for line in (*commands[:limit], *rest))
+
+
+def require_choice(problem: str, options: Sequence[Option], prompt: str) -> NoReturn:
+    """Raise UnansweredError. Its message lists the commands of the options after ``problem``."""
+    commands = format_commands([option.label for option in options])
+    raise UnansweredError([Choose(problem + commands, prompt, options[:COMMANDS_SHOWN])])
 
 
 def _has_word(name: object, pattern: re.Pattern[str]) -> bool:
