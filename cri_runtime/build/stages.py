@@ -49,6 +49,8 @@ class _StageResult:
 
     state: StageState
     layers: list[Descriptor]
+    has_substitute_base: bool = False
+    """Whether its base is for another platform because none was found for the requested one. The image admits that."""
     """Lowest first, one per diff id of the config."""
 
     @property
@@ -96,7 +98,16 @@ class Stages:
         last = self._built[self._plan.stages[-1].number].result()
         config = last.state.config
         config = replace(config, labels={**config.labels, **self._request.labels})
+        if self._request.platform and not last.has_substitute_base:
+            config = self._label_platform(config)
         return self._set_created_time(config), last.layers
+
+    def _label_platform(self, config: ImageConfig) -> ImageConfig:
+        """Give the image the requested platform, as BuildKit does, even if its last stage has another base."""
+        requested = self._platform
+        is_same = (config.os, config.architecture) == (requested.os, requested.architecture)
+        variant = requested.variant or (config.variant if is_same else "")
+        return replace(config, os=requested.os, architecture=requested.architecture, variant=variant)
 
     async def _finish(self, stage: plan.Stage) -> None:
         """Build a stage, and unblock the stages that wait for it. The first failure aborts the build."""
@@ -155,12 +166,14 @@ class Stages:
         if isinstance(stage.base, int):
             base = await self._built[stage.base]
             state = self._state(base.state.config, base.state.variables)
-            return _StageResult(state, [*base.layers])
+            return _StageResult(state, [*base.layers], base.has_substitute_base)
         if stage.base == plan.SCRATCH:
             config = ImageConfig(**vars(self._platform))
             return _StageResult(self._state(config), [])
         image = await self._image(stage.base, stage.line, stage.platform)
-        return _StageResult(self._state(image.config), [layer.descriptor for layer in image.layers])
+        is_foreign = bool(image.config.architecture) and not image.config.platform.fits(self._platform)
+        is_substitute = is_foreign and not stage.platform
+        return _StageResult(self._state(image.config), [layer.descriptor for layer in image.layers], is_substitute)
 
     def _title(self, base: int | str) -> str:
         if isinstance(base, str):

@@ -59,11 +59,12 @@ class Platform:
 
     @classmethod
     def parse(cls, text: str) -> "Platform":
-        """Parse ``linux/arm64/v8``. Raises InvalidManifest."""
+        """Parse ``linux/arm64/v8``, or ``linux/aarch64`` as Docker does. Raises InvalidManifest."""
         parts = text.split("/")
         if not 2 <= len(parts) <= 3 or not all(parts):
             raise InvalidManifest(f'"{text}" is not a platform; expected os/architecture, for example linux/amd64')
-        return cls(*parts)
+        system, architecture, *variant = parts
+        return cls(system, _MACHINES.get(architecture, architecture), *variant)
 
     @classmethod
     def host(cls) -> "Platform":

@@ -419,8 +419,28 @@ async def test_a_base_image_for_another_platform_is_reported(build: Any) -> None
     assert warning == f"the local image base is for {Platform.host()}, and no registry has it for linux/riscv64"
 
 
+@pytest.mark.parametrize(
+    ("text", "requested", "expected"),
+    [
+        ("FROM --platform=$BUILDPLATFORM base", "linux/riscv64", "linux/riscv64"),
+        ("FROM --platform=$BUILDPLATFORM base AS first\nFROM first", "linux/arm/v6", "linux/arm/v6"),
+        ("FROM --platform=linux/arm/v6 small", "linux/riscv64", "linux/riscv64"),
+        ("FROM --platform=$BUILDPLATFORM base", "linux/aarch64", "linux/arm64"),
+        ("FROM small AS first\nFROM first", "linux/riscv64", "linux/arm/v6"),
+        ("FROM --platform=linux/arm/v6 small", "", "linux/arm/v6"),
+    ],
+)
+async def test_the_image_has_the_requested_platform(build: Build, text: str, requested: str, expected: str) -> None:
+    """The expected values are BuildKit's. Where it fails for lack of a base, they are the classic builder's."""
+    await build("FROM scratch", tags=["base"])
+    await build("FROM scratch", tags=["small"], platform="linux/arm/v6")
+    result = await build(f"{text}\nCOPY a /a", {"a": "A"}, platform=requested)
+    assert str(result.image.config.platform) == expected
+
+
 async def test_several_platforms_become_an_index(build: Build, store: ImageStore) -> None:
-    text = "FROM scratch\nARG TARGETARCH\nCOPY bin/$TARGETARCH /bin/app\n"
+    await build("FROM scratch", tags=["base"])
+    text = "FROM --platform=$BUILDPLATFORM base\nARG TARGETARCH\nCOPY bin/$TARGETARCH /bin/app\n"
     files = {"bin/amd64": "x86", "bin/arm64": "arm"}
     result = await build(text, files, platform="linux/amd64,linux/arm64", tags=["app"])
     assert await result.files() == {"bin": None, "bin/app": "arm" if Platform.host().architecture == "arm64" else "x86"}
