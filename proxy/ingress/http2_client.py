@@ -87,6 +87,7 @@ class Http2Exchange(Exchange):
         length = value_of(request.headers, b"content-length")
         self._left = int(length) if length is not None else None  # remaining bytes of the declared content-length
         self._head: tuple[int, list[tuple[bytes, bytes]]] | None = None  # yet to be sent
+        self._is_rejected = False
         super().__init__(client, request, validate_request(request))
 
     # -- the request: streams.StreamHandler ----------------------------------------------------------------------
@@ -106,9 +107,10 @@ class Http2Exchange(Exchange):
 
     def on_end(self) -> None:
         """See streams.StreamHandler."""
-        if self._left:
+        if not self._left:
+            self.end()
+        elif not (self.has_response or self._is_rejected):  # a client may abandon a body that is no longer needed
             raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
-        self.end()
 
     def on_reset(self, code: int) -> None:
         """See streams.StreamHandler."""
@@ -132,6 +134,7 @@ class Http2Exchange(Exchange):
     def head(self, response: Response) -> None:
         """See Exchange."""
         self.has_head = True
+        self._is_rejected = response.status >= 300
         self._head = response.status, response_fields(response)
         if self.request.method == b"HEAD" or response.status in WITHOUT_BODY:
             self.finish()

@@ -1,6 +1,7 @@
 """HTTP/1.1 connections to backends, and the pool that reuses them."""
 
 import asyncio
+import os
 import socket
 import ssl
 from collections import defaultdict
@@ -122,12 +123,28 @@ class Upstream(asyncio.Protocol):
 
     def connection_lost(self, err: Exception | None) -> None:
         """See asyncio.Protocol."""
+        if isinstance(err, ConnectionError):
+            self._read_early_response()
         self._pool.forget(self)
         self._parser = None  # break the reference cycle, so that no garbage collection is needed
         if self.tunnel is not None:
             self.tunnel.close()
         elif self.exchange is not None:
             self.exchange.on_backend_close(is_complete=self._has_head and self._ends_with_connection and err is None)
+
+    def _read_early_response(self) -> None:
+        """Read what a backend has sent before it reset the connection, while the socket is still open.
+
+        A backend that rejects an upload and closes causes a reset. The next write then fails, and the event loop stops
+        reading, although the kernel still has the response.
+        """
+        sock = self.transport.get_extra_info("socket")
+        is_encrypted = self.address[2] in TLS
+        if sock is None or is_encrypted or self.tunnel is not None:
+            return
+        with suppress(OSError):
+            while self.exchange is not None and (data := os.read(sock.fileno(), 1 << 16)):
+                self.data_received(data)
 
     def pause_writing(self) -> None:
         """See asyncio.Protocol: the backend is slower than the client."""

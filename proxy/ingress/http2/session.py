@@ -19,6 +19,8 @@ from knarr.rpc.http2.writer import Writer
 STREAMS_MAX = 128
 """Streams that a peer may have open at once."""
 CONNECTION_WINDOW_BYTES = 16 << 20
+LINGER_S = 5.0
+"""How long a client may send nothing on a stream whose response is complete. This is nginx's lingering_timeout."""
 
 
 class Session(asyncio.Protocol, Events):
@@ -126,7 +128,10 @@ class Session(asyncio.Protocol, Events):
             stream.handler.on_data(data)
         if ends:
             self._end_stream(stream)
-        elif not stream.is_held:
+            return
+        if stream.is_last and data:
+            stream.late_frames += 1
+        if not stream.is_held:
             stream.credit()
 
     def _end_stream(self, stream: Stream) -> None:
@@ -155,8 +160,20 @@ class Session(asyncio.Protocol, Events):
             stream.handler.on_backpressure(False)
 
     def on_sent(self, stream: Stream) -> None:
-        """This side has finished sending on a stream. A client that is still sending gets a reset (§8.1)."""
+        """This side has finished sending on a stream. The stream stays open while the peer is still sending."""
         if stream.has_ended:
             self.forget(stream)
         elif not self.is_client:
+            self._linger(stream, -1)
+
+    def _linger(self, stream: Stream, frames_before: int) -> None:
+        """Reset the stream of a request that has its response, once the client has stopped sending.
+
+        RFC 9113, 8.1, allows the reset at once, but some clients, such as curl 7.88, then discard the response.
+        """
+        if stream.id not in self.streams:
+            return
+        if stream.late_frames == frames_before:
             stream.reset(ErrorCode.NO_ERROR)
+        else:
+            asyncio.get_running_loop().call_later(LINGER_S, self._linger, stream, stream.late_frames)

@@ -37,13 +37,14 @@ class StreamHandler(Protocol):
 class Stream(core.Stream):
     """One stream of a ``session.Session``. It is closed after ``end`` and the peer's end, or after ``reset``."""
 
-    __slots__ = ("handler", "is_full", "is_held", "is_last", "session")
+    __slots__ = ("handler", "is_full", "is_held", "is_last", "late_frames", "session")
 
     def __init__(self, session: Any, id: int, handler: StreamHandler) -> None:
         core.Stream.__init__(self, id, session.core.initial_window)
         self.session, self.handler = session, handler
         self.is_last = False  # nothing is sent after what is queued
         self.is_full = self.is_held = False
+        self.late_frames = 0  # frames with data that arrived after this side had finished
 
     def head(self, block: bytes, is_end: bool = False) -> None:
         """Send headers. With ``is_end``, they end the stream."""

@@ -11,10 +11,12 @@ import grpc
 import hpack
 import pytest
 from aiohttp import web
+from support.http_proxies import raw_backend
 from support.reservations import free_port
 from support.routing import http_plan
 from support.waiting import until_async, until_stalled
 
+from knarr.proxy.ingress.http2 import session
 from knarr.proxy.ingress.server import serve
 from knarr.rpc.http2 import frames
 
@@ -249,6 +251,61 @@ async def test_a_body_must_match_its_content_length(body: bytes) -> None:
         assert (await client.read_until(frames.RST_STREAM, frames.HEADERS))[:2] == (frames.RST_STREAM, 1)
         client.writer.close()
     assert not received or body not in received[0]
+
+
+REJECTION = b"HTTP/1.1 413 No\r\nContent-Length: 2\r\nConnection: close\r\n\r\nno"
+
+
+@pytest.mark.needs("curl")
+async def test_curl_gets_the_rejection_of_an_upload() -> None:
+    """It gets the same from haproxy."""
+    async with raw_backend(REJECTION) as port, ingress(port) as at:
+        flags = "--http2-prior-knowledge", "--data-binary", "@-", "-w", " %{http_code} %{exitcode}"
+        assert await curl(f"http://127.0.0.1:{at}/", *flags, payload=bytes(5_000_000)) == b"no 413 0"
+
+
+@pytest.mark.parametrize("response", [REJECTION, REJECTION.removesuffix(b"no")], ids=["complete", "begun"])
+async def test_a_client_may_abandon_an_upload_that_was_rejected(response: bytes) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            writer.write(response)
+            await reader.read()
+
+    async with backend(respond) as port, ingress(port) as at:
+        client = Raw(*await asyncio.open_connection("127.0.0.1", at))
+        client.ask(1, ("content-length", "9"))
+        await client.read_until(frames.HEADERS)
+        client.writer.write(frames.frame(frames.DATA, frames.END_STREAM, 1, b"a"))
+        client.writer.write(frames.frame(frames.PING, 0, 0, bytes(8)))
+        assert (await client.read_until(frames.RST_STREAM, frames.PING))[0] == frames.PING
+        client.writer.close()
+
+
+async def test_an_upload_that_stalls_after_its_response_is_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session, "LINGER_S", 0.01)
+    async with raw_backend(REJECTION) as port, ingress(port) as at:
+        client = Raw(*await asyncio.open_connection("127.0.0.1", at))
+        client.ask(1)
+        assert await client.read_until(frames.DATA) == (frames.DATA, 1, b"no")
+        assert await client.read_until(frames.RST_STREAM) == (frames.RST_STREAM, 1, bytes(4))
+        client.writer.close()
+
+
+async def test_a_rejection_survives_the_reset_of_its_connection() -> None:
+    loop = asyncio.get_running_loop()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.setblocking(False)
+        async with ingress(server.getsockname()[1]) as at:
+            client = Raw(*await asyncio.open_connection("127.0.0.1", at))
+            client.ask(1)
+            connection, _ = await loop.sock_accept(server)
+            with connection:
+                await loop.sock_recv(connection, 1)  # the rest stays unread, so closing resets the connection
+                # The proxy runs in this event loop. It finds the body first, and fails to forward it.
+                client.writer.write(frames.frame(frames.DATA, 0, 1, b"body"))
+                connection.send(REJECTION)
+            assert await client.read_until(frames.DATA) == (frames.DATA, 1, b"no")
+            client.writer.close()
 
 
 async def test_a_client_that_violates_the_protocol_is_disconnected() -> None:
