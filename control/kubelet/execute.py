@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.tasks import in_thread
+from knarr.containers import id_sharing
 from knarr.containers.stop_plan import MIN_GRACE_S
 from knarr.control.api.pods.resources import has_pod_level
 from knarr.control.api.storage import claims
@@ -17,7 +18,7 @@ from knarr.control.client import errors
 from knarr.control.kubelet import userns
 from knarr.control.kubelet.authorizer_lag import when_authorized
 from knarr.control.kubelet.cri.images import Backoffs, Image, credentials
-from knarr.control.kubelet.decisions import qos
+from knarr.control.kubelet.decisions import keep_id, qos
 from knarr.control.kubelet.decisions.actions import (
     Action,
     FinishPod,
@@ -53,6 +54,7 @@ from knarr.control.kubelet.storage import exclusive, nfs
 from knarr.control.kubelet.storage.envfiles import read_env_files
 from knarr.control.kubelet.storage.volumes import referenced_objects, refuse_block_volumes
 from knarr.control.kubelet.tokens import Tokens
+from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.node_v1_pb2 import RuntimeClass
@@ -191,13 +193,25 @@ class Executor:
             pod, spec = with_actual_pod_resources(pod), with_actual_resources(pod, spec)
         inputs = replace(inputs, cycle=action.cycle, pre_stop=describe_pre_stop(spec, self._pod_ip()))
         config = container_config(pod, spec, action.attempt, action.backoff_s, node, inputs)
+        if PRIVILEGES.has_subordinate_ids:
+            claims_root = self.services.volumes.root.parent.absolute() / "claims"
+            sharing = keep_id.sharing(pod, spec, inputs.volumes, sources.claimed, claims_root)
+            config.annotations[id_sharing.ANNOTATION] = sharing.encode()
         runtime = self.subject.runtime
         attempt = runtime.sandbox.attempt if runtime is not None and runtime.sandbox is not None else 0
         sandbox = sandbox_config(pod, attempt, node, inputs.userns)
         request = cri.CreateContainerRequest(pod_sandbox_id=action.sandbox_id, config=config, sandbox_config=sandbox)
         response = await self.services.runtime.call("CreateContainer", request)
         self.subject.event("Normal", "Created", f"Created container: {spec.name}", spec.name)
+        if node.keeps_id and keep_id.may_be_mapped(pod):
+            await self._report_id_warnings(response.container_id, spec.name)
         return str(response.container_id)
+
+    async def _report_id_warnings(self, container_id: str, name: str) -> None:
+        request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)
+        response = await self.services.runtime.call("ContainerStatus", request)
+        for warning in keep_id.warnings(response.info):
+            self.subject.event("Warning", "IDMapping", warning, name)
 
     def _inputs(
         self,

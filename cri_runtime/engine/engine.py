@@ -4,6 +4,7 @@ from pathlib import Path
 
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.containers import Containers
+from knarr.cri_runtime.engine.containers.sharing import VolumeSharing
 from knarr.cri_runtime.engine.events import Events
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.networks.networks import Networks
@@ -26,7 +27,8 @@ class Engine:
         self.events = Events(state_dir / "events.jsonl")
         self.volumes = Volumes(state_dir / "volumes", table, self.events)
         self.networks = Networks(runtime, state_dir, table, self.events)
-        attempts = Attempts(runtime, self.volumes, self.networks, program, socket)
+        sharing = VolumeSharing(self.volumes, table)
+        attempts = Attempts(runtime, self.volumes, sharing, self.networks, program, socket)
         self.containers = Containers(runtime, state_dir / "containers", table, attempts, self.events)
         self.streams = Streams(runtime, self.containers, self.volumes)
         self._health = HealthMonitor(self.containers, self.streams.execs)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from google.protobuf.descriptor import FileDescriptor, MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
+from knarr.containers import id_sharing
 from knarr.cri_runtime.engine import legacy_runtime
 from knarr.cri_runtime.pod.extensions import START_FAILURE
 from knarr.linux.id_swap import NO_SWAP, IdSwap
@@ -100,6 +101,12 @@ class Runtime:
         """The translation of file owners between a CRI container and the node. Raises CallFailed."""
         layout = await self.find_layout(cri_id) if PRIVILEGES.is_confined else None
         return IdSwap(layout.swapped_uid, layout.swapped_gid) if layout else NO_SWAP
+
+    async def id_warnings(self, cri_id: str) -> list[str]:
+        """The runtime's warnings about keep-id and the volumes of a CRI container. Raises CallFailed."""
+        response = await self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=cri_id, verbose=True))
+        warnings: list[str] = json.loads(response.info.get(id_sharing.WARNINGS, "[]"))
+        return warnings
 
     async def move_writable_layer(self, from_id: str, to_id: str) -> None:
         """Give the writable layer of one CRI container to another, durably. Idempotent. Raises CallFailed, OSError."""

@@ -14,22 +14,22 @@ from knarr.concurrency.tasks import in_thread
 from knarr.containers import stop_plan
 from knarr.cri_runtime.cgroups.base import CgroupError
 from knarr.cri_runtime.cgroups.removal import remove_cgroup
-from knarr.cri_runtime.pod import cdi, keep_id, lifecycle, signals, spec
+from knarr.cri_runtime.pod import cdi, lifecycle, signals, spec
 from knarr.cri_runtime.pod.errors import InvalidConfig, NameTaken
 from knarr.cri_runtime.pod.events import Kind
 from knarr.cri_runtime.pod.extensions import (
     DEFERRED_ROOTFS,
     FILL_VOLUMES,
     IPC,
-    KEEP_ID,
     is_restartable,
     trusted_annotation,
 )
 from knarr.cri_runtime.pod.id_shifting import copy_with_shifted_ids, swapped_layer
+from knarr.cri_runtime.pod.keep_id import accounts, mapping
 from knarr.cri_runtime.pod.records import ContainerRecord
 from knarr.cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
 from knarr.cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox
-from knarr.cri_runtime.pod.users import User, read_from_layers, resolve
+from knarr.cri_runtime.pod.users import User, UserRequest, read_tables, resolve
 from knarr.cri_runtime.pod.validate import validate_container, validate_user_namespace_of
 from knarr.cri_runtime.shim.spec import Hook
 from knarr.cri_runtime.shim.status_file import reserve_space
@@ -75,6 +75,8 @@ async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri
         finally:
             runtime.names.discard(name)
         raise
+    finally:
+        runtime.mapped_in_creation.pop(container_id, None)
     runtime.containers[container_id] = container
     runtime.events.publish(container_id, sandbox.record.id, Kind.CREATED)
     runtime.hooks.created(container.record)
@@ -95,8 +97,8 @@ async def _create(
         runtime.images.pin(used, container_id)
     lower = await runtime.images.lower_dirs(image.id)
     volume_layers = {used: await runtime.images.lower_dirs(used) for used in volumes}
-    passwd, groups = (read_from_layers(lower, f"etc/{name}") for name in ("passwd", "group"))
-    user = resolve(spec.requested_user(config, image.config), passwd, groups)
+    tables = read_tables(lower)
+    user = resolve(spec.requested_user(config, image.config), *tables)
     pod = sandbox.record.message
     parent = pod.linux.cgroup_parent or runtime.cgroup_parent
     record = _new_record(container_id, sandbox, config, image, user, f"/{parent.strip('/')}/{container_id}")
@@ -110,11 +112,18 @@ async def _create(
             os.chown(home / name, ids["uid"], ids["gid"])
         if PRIVILEGES.is_confined:
             lower = await in_thread(copy_with_shifted_ids, lower, home / "shifted", ids)
-    bind_ids = None if ids else keep_id.choose_ids(config.annotations, user, passwd, groups)
-    swapped_ids = bind_ids if runtime.keeps_id or KEEP_ID in config.annotations else None
-    if swapped_ids:
-        os.chown(home / "upper", *swapped_ids)
-        lower = [await _swap_layer(runtime, layer, IdSwap(*swapped_ids)) for layer in lower]
+    kept = mapping.Mapping() if ids else await mapping.assign(runtime, container_id, config, user, tables)
+    if kept.is_swapped:
+        os.chown(home / "upper", *kept.ids)
+        lower = [await _swap_layer(runtime, layer, IdSwap(*kept.ids)) for layer in lower]
+        user = mapping.with_volume_group(user, kept.ids, config, pod)
+    if kept.named_users:
+        working_dir = config.working_dir or image.config.working_dir or "/"
+        mount_points = [mount.container_path for mount in config.mounts]
+        new_tables = accounts.complete(tables, kept.named_users, working_dir, mount_points)
+        if new_tables != tables:
+            lower = accounts.write_layer(home / accounts.LAYER, lower, new_tables)
+            user = replace(user, home=resolve(UserRequest(str(user.uid)), *new_tables).home)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
     paths = spec.HostPaths(
         container=home,
@@ -135,10 +144,7 @@ async def _create(
         runtime.available_capabilities,
         runtime.emulates_ids,
     )
-    if bind_ids:
-        document["bind_user"] = bind_ids[0]
-    if swapped_ids:
-        document["swapped_ids"] = swapped_ids
+    kept.add_to(document)
     if FILL_VOLUMES in config.annotations:
         async with runtime.volume_filling:
             await in_thread(_fill_new_volumes, config, paths)

@@ -23,9 +23,10 @@ from knarr.cri_runtime.pod.errors import (
     WrongState,
 )
 from knarr.cri_runtime.pod.extensions import ExecOptions
+from knarr.cri_runtime.pod.keep_id import accounts
 from knarr.cri_runtime.pod.shim_client import Supervisor
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
-from knarr.cri_runtime.pod.users import UserRequest, read_from_layers, resolve
+from knarr.cri_runtime.pod.users import UserRequest, read_tables, resolve
 from knarr.cri_runtime.session import discard
 from knarr.cri_runtime.shim.spawn import set_size
 from knarr.cri_runtime.shim.supervisor import NETNS
@@ -168,8 +169,10 @@ class Execs:
         process: dict[str, Any] = {"args": command}
         if options.user:
             lower = await self._runtime.images.lower_dirs(container.record.image_id)
+            if (home / accounts.LAYER).exists():
+                lower = [home / accounts.LAYER, *lower]
             name, _, group = options.user.partition(":")
-            passwd, groups = (read_from_layers([home / "upper", *lower], f"etc/{file}") for file in ("passwd", "group"))
+            passwd, groups = read_tables([home / "upper", *lower])
             user = resolve(UserRequest(name, group, merge=not group), passwd, groups)
             env.append(f"HOME={user.home}")
             process |= {"uid": user.uid, "gid": user.gid, "groups": [*user.groups]}

@@ -29,7 +29,9 @@ FILL_VOLUMES = "dev.knarr/fill-volumes"
 """Container annotation: the paths of mounts, one on each line, that get the image's files if they are empty and
 everyone may write to them. It also applies to the pods of a kubelet, which chooses the annotations of containers."""
 KEEP_ID = "dev.knarr/keep-id"
-"""Container annotation: ``[UID]:[GID]`` requests keep-id (``keep_id.py``), by default for the container's user."""
+"""Container annotation: ``[UID]:[GID]`` requests keep-id (``keep_id/``), by default for the container's user. ``0:0``
+requests no mapping. ``knarr/containers/id_sharing.py`` has the annotation that describes its volumes and peers."""
+NO_KEEP_ID = "0:0"
 BIND_SOURCES = "dev.knarr/bind-sources"
 """Container annotation: a JSON list of ``[host path, read-only]`` for its bind mounts or hostPath volumes, which CRI
 does not tell from other volumes. The daemon's ``--keep-id`` depends on them. It also applies to a kubelet's pods."""

@@ -24,6 +24,7 @@ from knarr.cri_runtime.pod.hooks import Hooks
 from knarr.cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
 from knarr.cri_runtime.pod.shim_client import Supervisor, Zygote
 from knarr.linux.trees import remove_tree
+from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 
@@ -139,6 +140,10 @@ class RuntimeState:
     keeps_id: bool = False
     """Whether containers get keep-id without requesting it, if their bind mounts need it."""
     layer_copying: KeyedLocks = field(default_factory=KeyedLocks)
+    volume_mapping: KeyedLocks = field(default_factory=KeyedLocks)
+    """By the path of a volume: held while a container that mounts it gets its mapping for keep-id."""
+    mapped_in_creation: dict[str, tuple[cri.ContainerConfig, tuple[int, int]]] = field(default_factory=dict)
+    """The config and that mapping of each container that is not in ``containers`` yet."""
     apparmor: AppArmor = field(default_factory=AppArmor)
     cdi_directories: Sequence[Path] = ()
     """The directories with CDI device specs."""

@@ -87,6 +87,11 @@ def _memberships(table: str, name: str) -> list[int]:
     return [int(row[2]) for row in rows if len(row) >= 4 and _is_id(row[2]) and name in row[3].split(",")]
 
 
+def read_tables(lower: Sequence[Path]) -> tuple[str, str]:
+    """The text of /etc/passwd and /etc/group in an image, given its layers topmost first."""
+    return read_from_layers(lower, "etc/passwd"), read_from_layers(lower, "etc/group")
+
+
 def read_from_layers(lower: Sequence[Path], path: str) -> str:
     """The text of file ``path`` in an image, given its layers topmost first; empty if there is none."""
     fd = open_in_layers(lower, path)
@@ -110,7 +115,7 @@ def exists_in_layers(lower: Sequence[Path], path: str) -> bool:
 def open_in_layers(lower: Sequence[Path], path: str) -> int:
     """A descriptor (O_PATH) of ``path`` as an overlay of the layers would show it, or -1. Links may lead from one layer
     to another, but never out of the image."""
-    fd = _entry(lower, path)
+    fd = open_entry(lower, path)
     if fd >= 0 and not stat.S_ISLNK(os.fstat(fd).st_mode):
         return fd
     if fd >= 0:
@@ -119,7 +124,7 @@ def open_in_layers(lower: Sequence[Path], path: str) -> int:
     names = path.split("/")[::-1]
     for _ in range(STEPS_MAX):
         if not names:
-            return _entry(lower, "/".join(resolved) or ".")
+            return open_entry(lower, "/".join(resolved) or ".")
         name = names.pop()
         if name == "..":
             resolved = resolved[:-1]
@@ -133,14 +138,14 @@ def open_in_layers(lower: Sequence[Path], path: str) -> int:
 
 def _link(lower: Sequence[Path], path: str) -> str:
     """The target of the link ``path``; empty if it is not a link."""
-    fd = _entry(lower, path)
+    fd = open_entry(lower, path)
     if fd < 0:
         return ""
     with Held(fd):
         return os.readlink("", dir_fd=fd) if stat.S_ISLNK(os.fstat(fd).st_mode) else ""
 
 
-def _entry(lower: Sequence[Path], path: str) -> int:
+def open_entry(lower: Sequence[Path], path: str) -> int:
     """A descriptor of the topmost entry at ``path``, or -1. The entry may be a link, but no directory above it."""
     for layer in lower:
         with Held(os.open(layer, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import grpc
 
+from knarr.containers import id_sharing
 from knarr.cri_runtime.pod import metrics
 from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.creation import create_container
@@ -258,6 +259,8 @@ class RuntimeService(RuntimeServiceServicer):
                 "spec": spec,
             }
             response.info["info"] = json.dumps({**info, "status": asdict(record.status)})
+            if spec and "id_warnings" in spec:
+                response.info[id_sharing.WARNINGS] = json.dumps(spec["id_warnings"])
         return response
 
     @translate_errors

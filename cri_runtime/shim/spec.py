@@ -141,6 +141,8 @@ class Spec(TypedDict):
     """With keep-id, the user and the group that trade places with root in a user namespace of its own."""
     bind_user: NotRequired[int]
     """The user that keep-id applies to, even if it is off. Only for the diagnosis."""
+    id_warnings: NotRequired[list[str]]
+    """What its creator should report about keep-id and its volumes."""
     shm: str
     """The directory to mount on /dev/shm."""
     cgroup_mounts: list[tuple[str, str, str]]

@@ -1,4 +1,4 @@
-"""The ID mapping of keep-id (``cri_runtime/pod/keep_id.py``): a user and a group trade places with root. Pure."""
+"""The ID mapping of keep-id (``cri_runtime/pod/keep_id``): a user and a group trade places with root. Pure."""
 
 
 class IdSwap:

@@ -20,6 +20,8 @@ class Privileges:
         self.is_confined = self.uids < ALL_IDS
         """Whether the kernel refuses device files, device filters, id-mapped mounts and ``trusted.*`` attributes."""
         self.has_one_id = self.uids == 1
+        self.has_subordinate_ids = self.is_confined and not self.has_one_id
+        """Whether this is a rootless node with several users, where keep-id has an effect."""
         self.may_set_groups = setgroups.strip() != "deny"
         self.overlay_marks = "user.overlay." if self.is_confined else "trusted.overlay."
         """The prefix of the extended attributes of overlayfs."""

@@ -12,3 +12,6 @@ FILL_VOLUMES = "knarr.dev/fill-volumes"
 """Mount paths, one on each line. A new claim or emptyDir there gets the files, owner and mode that the image has."""
 KEEP_ADDRESS = "knarr.dev/keep-address"
 """A name. The pod gets the address of an earlier pod of its namespace and node with this value, if it is free."""
+KEEP_ID_PEERS = "knarr.dev/keep-id-peers"
+"""The containers of other pods that share its claims and have a bind mount, in the format of
+``knarr/containers/id_sharing.py``. With ``ctl up --keep-id``, the pod gets their mapping of IDs."""

@@ -175,7 +175,7 @@ def _denied_file(subject: Subject, log: Sequence[str]) -> Finding | None:
             return f"{text}: {ROOTLESS_OWNER}", [KEEP_ID_STEP]
         if file.owner == 0 and facts.keeps_id and not mount.host_path:
             step = subject.edit(f"remove {mount.label}, or run 'chown -R {file.user} {mount.path}' in it as root")
-            return f"{text}: with keep-id, files that this user has written without it belong to root", [step]
+            return f"{text}: with keep-id, files that this user wrote under another mapping belong to root", [step]
         return text, [subject.grant(file, mount)]
     setting = subject.term("runAsUser", "user")
     return text, [subject.edit(f"check its {setting}, or let the Dockerfile give {file.path} to that user")]

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
+from knarr.containers.id_sharing import record_path
 from knarr.control.api import meta
 from knarr.control.api.cluster.events import reference_to
 from knarr.control.api.storage import claims
@@ -19,7 +20,7 @@ from knarr.control.kubelet.storage.cloning import clone_directory
 from knarr.linux.trees import remove_tree
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass
-from knarr.storage.files import make_directory, sync_directory
+from knarr.storage.files import make_directory, replace_file, sync_directory
 
 log = logging.getLogger(__name__)
 
@@ -103,6 +104,7 @@ class Provisioner:
 
     async def _remove_storage(self, path: Path) -> None:
         await in_thread(remove_tree, path)
+        record_path(path).unlink(missing_ok=True)
         with suppress(FileNotFoundError):
             await in_thread(sync_directory, self.root)
 
@@ -115,7 +117,7 @@ class Provisioner:
                 raise claims.DataSourceError(
                     f"the source is on node {node}: create the claim again, and select that node for its pod"
                 )
-            await in_thread(clone_directory, self.root / source.metadata.name, path)
+            await in_thread(_clone_volume, self.root / source.metadata.name, path)
         except (claims.DataSourceError, OSError) as err:
             self.recorder.warning(claim, "ProvisioningFailed", f"cannot clone on node {self.node}: {err}")
             raise
@@ -135,6 +137,13 @@ class Provisioner:
             await self.client.delete(core.PersistentVolume, name)
         except errors.NotFound:
             log.debug("volume already gone", extra={"volume": name})
+
+
+def _clone_volume(source: Path, target: Path) -> None:
+    """Copy a volume, with the runtime's record of its mapping of IDs. Blocks. Raises OSError."""
+    if not target.exists() and record_path(source).exists():
+        replace_file(record_path(target), record_path(source).read_bytes(), 0o600)
+    clone_directory(source, target)
 
 
 def _create_directory(path: Path) -> None:

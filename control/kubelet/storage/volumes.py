@@ -22,6 +22,7 @@ from knarr.control.kubelet.decisions import hugepages, qos
 from knarr.control.kubelet.decisions.cri_config import fqdn_of
 from knarr.control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
 from knarr.control.kubelet.decisions.hostpaths import relocate
+from knarr.control.kubelet.decisions.keep_id import may_be_mapped
 from knarr.control.kubelet.storage import exclusive
 from knarr.control.kubelet.storage.csi.ownership import group_of
 from knarr.control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
@@ -150,9 +151,8 @@ def _projected_files(pod: core.Pod, projected: core.ProjectedVolumeSource, sourc
         elif source.HasField("serviceAccountToken"):
             token = source.serviceAccountToken
             content = sources.tokens[token.audience, token.expirationSeconds].encode()
-            # With keep-id, the same user has another ID on the node in the containers that mount a hostPath volume.
-            has_host_path = any(volume.volumeSource.HasField("hostPath") for volume in pod.spec.volumes)
-            user = -1 if sources.keeps_id and has_host_path else _user(pod)
+            # With keep-id, the same user has another ID on the node.
+            user = -1 if sources.keeps_id and may_be_mapped(pod) else _user(pod)
             is_private = user >= 0 or group_of(pod) is not None
             files.append(File(_require_relative(token.path), content, 0o600 if is_private else mode, user))
         else:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine.containers.sharing import VolumeSharing
 from knarr.cri_runtime.engine.errors import BadRequest, NotFound
 from knarr.cri_runtime.engine.model import keep_id, translate
 from knarr.cri_runtime.engine.model.mounts import is_engine_socket, with_shm
@@ -38,9 +39,16 @@ class Attempts:
     """Operations on attempts. The caller holds the container's lock. All raise EngineError, CallFailed, OSError."""
 
     def __init__(
-        self, runtime: Runtime, volumes: Volumes, networks: Networks, program: tuple[str, ...], engine_socket: Path
+        self,
+        runtime: Runtime,
+        volumes: Volumes,
+        sharing: VolumeSharing,
+        networks: Networks,
+        program: tuple[str, ...],
+        engine_socket: Path,
     ) -> None:
         self._engine_socket = engine_socket
+        self._sharing = sharing
         self._runtime, self._cri, self.volumes, self.networks = runtime, runtime.cri, volumes, networks
         self._activation_metadata = [(extensions.EXIT_HANDLER, json.dumps(program))]
 
@@ -56,13 +64,14 @@ class Attempts:
             await container.on_disk(replace_file, container.directory / translate.SECCOMP_FILE, profile)
         is_late = self.networks.defers_sandbox(container) or host["GroupAdd"] or any(map(container.donor, SHARED_MODES))
         if is_late or any(mount.kind == "volume" for mount in container.mounts):
-            await self._create_placeholder(container)
+            async with self._sharing.locked(container):
+                await self._create_placeholder(container)
+                await self._fill_volumes(container)
         else:
             await self._make(
                 container, await self.networks.sandbox_connections(container), await self._resolve_mounts(container), []
             )
             container.is_prepared = True
-        await self._fill_volumes(container)
 
     async def _create_placeholder(self, container: Container) -> None:
         await self._make(
@@ -88,7 +97,10 @@ class Attempts:
         layout = await self._runtime.find_layout(container.cri_id) if container.host["GroupAdd"] else None
         groups = _group_ids(container, layout.lower_dirs if layout else [])
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
-        await self._make(container, await self._connections(container), await self._resolve_mounts(container), groups)
+        wiring = await self._connections(container)
+        mounts = await self._resolve_mounts(container)
+        async with self._sharing.locked(container):
+            await self._make(container, wiring, mounts, groups)
         await self.hand_over(container)
 
     async def _connections(self, container: Container) -> SandboxConnections:
@@ -125,6 +137,7 @@ class Attempts:
         number = container.attempts[0].number + 1 if container.attempts else 0
         pod = translate.sandbox_config(container, number, wiring)
         config = translate.container_config(container, number, wiring, mounts, groups)
+        self._sharing.annotate(config, container)
         response = await self._cri.RunPodSandbox(
             cri.RunPodSandboxRequest(config=pod), metadata=self._activation_metadata
         )

@@ -36,7 +36,7 @@ from knarr.cri_runtime.engine.model.restarts import check_policy, has_policy
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.engine.volumes import ANONYMOUS
 from knarr.cri_runtime.pod.extensions import CONTAINER, is_restartable
-from knarr.cri_runtime.pod.keep_id import host_ids
+from knarr.cri_runtime.pod.keep_id.needs import host_ids
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2
@@ -139,9 +139,14 @@ class Containers(Lifecycle):
         host = container.host
         if keep_id.is_requested(host) and not PRIVILEGES.is_confined:
             return ["keep-id maps no IDs, because this engine runs as root: containers have the host's users."]
+        warnings = []
+        if PRIVILEGES.has_subordinate_ids and keep_id.volume_names(container):
+            warnings += await self._runtime.id_warnings(container.cri_id)
         if keep_id.has_limited_capabilities(host) and (await self._runtime.id_swap(container.cri_id)).uid:
-            return ["With keep-id, capabilities do not apply to the network and to mounts: use --userns host for that."]
-        return []
+            warnings.append(
+                "With keep-id, capabilities do not apply to the network and to mounts: use --userns host for that."
+            )
+        return warnings
 
     async def _make(self, container: Container, mounts: list[MountRequest]) -> None:
         mounts = [*map(_with_volume_name, mounts)]

@@ -1,19 +1,21 @@
-"""The settings of a container that concern keep-id (``cri_runtime/pod/keep_id.py``). Pure.
+"""The settings of a container that concern keep-id (``cri_runtime/pod/keep_id``). Pure.
 
 Source: podman-run(1), ``--userns``; the Dev Containers specification, "Image Metadata".
 """
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
+from knarr.containers import id_sharing
+from knarr.containers.id_sharing import Member
 from knarr.cri_runtime.engine.model.docker_types import HostConfig
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod import extensions
 from knarr.linux.id_swap import IdSwap
 
 DEV_CONTAINER_LABEL = "devcontainer.metadata"
-LIMITED_CAPABILITIES = {"ALL", "NET_ADMIN", "NET_RAW", "SYS_ADMIN"}
+PROJECT_LABEL = "com.docker.compose.project"
 
 
 def is_requested(host: HostConfig) -> bool:
@@ -29,15 +31,52 @@ def requested_user(host: HostConfig, default: tuple[int | str, int | str] = ("",
 
 def annotations(container: Container) -> dict[str, str]:
     """The annotations from which the runtime decides on keep-id. A placeholder without mounts gets the same."""
-    if container.host["UsernsMode"] == "host":
-        return {}
-    binds = [(mount.source, mount.readonly) for mount in container.mounts if mount.kind == "bind"]
+    binds = _bind_sources(container)
     values = {
-        extensions.KEEP_ID: requested_user(container.host) if is_requested(container.host) else "",
+        extensions.KEEP_ID: _request(container.host) or "",
         extensions.BIND_SOURCES: json.dumps(binds) if binds else "",
         extensions.BIND_USER: remote_user(container.labels),
     }
     return {name: value for name, value in values.items() if value}
+
+
+def _request(host: HostConfig) -> str | None:
+    if host["UsernsMode"] == "host":
+        return extensions.NO_KEEP_ID
+    return requested_user(host) if is_requested(host) else None
+
+
+def _bind_sources(container: Container) -> list[tuple[str, bool]]:
+    return [(mount.source, mount.readonly) for mount in container.mounts if mount.kind == "bind"]
+
+
+def volume_names(container: Container) -> set[str]:
+    """The volumes that a container mounts."""
+    return {mount.name for mount in container.mounts if mount.kind == "volume"}
+
+
+def peers(container: Container, containers: Iterable[Container]) -> list[Member]:
+    """The other containers of its Compose project that share a volume with it, directly or through further ones."""
+    project = container.labels.get(PROJECT_LABEL)
+    if not project:
+        return []
+    remaining = [other for other in containers if other is not container and other.labels.get(PROJECT_LABEL) == project]
+    own = volume_names(container)
+    reached = id_sharing.connected(own, {other.id: volume_names(other) for other in remaining})
+    return [_to_member(other, not own.isdisjoint(volume_names(other))) for other in remaining if other.id in reached]
+
+
+def _to_member(container: Container, is_adjacent: bool) -> Member:
+    return Member(
+        container.name,
+        image=container.image_id,
+        user=container.config["User"],
+        request=_request(container.host),
+        bind_user=remote_user(container.labels),
+        sources=_bind_sources(container),
+        needs_capabilities=has_limited_capabilities(container.host),
+        is_adjacent=is_adjacent,
+    )
 
 
 def remote_user(labels: Mapping[str, str]) -> str:
@@ -53,8 +92,7 @@ def remote_user(labels: Mapping[str, str]) -> str:
 
 def has_limited_capabilities(host: HostConfig) -> bool:
     """Whether the container requests privileges over namespaces that it does not own with keep-id."""
-    added = {name.upper().removeprefix("CAP_") for name in host["CapAdd"] or ()}
-    return host["Privileged"] or bool(added & LIMITED_CAPABILITIES)
+    return id_sharing.needs_capabilities(host["Privileged"], host["CapAdd"] or ())
 
 
 def tmpfs_options(options: list[str], swap: IdSwap) -> list[str]:

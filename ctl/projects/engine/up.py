@@ -12,11 +12,12 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Literal
 
+from knarr.containers import id_sharing
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.images.docker_config import with_proxies
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, fail
-from knarr.ctl.projects.compose import labels
+from knarr.ctl.projects.compose import keep_id, labels
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import RESOURCES, Project, replicas_of
 from knarr.ctl.projects.compose.schema import Data
@@ -201,6 +202,9 @@ class Up:
         warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
         body["Image"] = self.image_of(name)
         body["Labels"][labels.IMAGE] = self._image(name)["Id"]
+        if peers := keep_id.peers_annotation(self._project, name, self.image_of):
+            annotations = body["HostConfig"].get("Annotations") or {}
+            body["HostConfig"]["Annotations"] = {**annotations, id_sharing.ANNOTATION: peers}
         return body
 
     def _image(self, name: str) -> ImageDetails:

@@ -6,12 +6,13 @@ as it is until it changes for another reason. So does a Job, which would run aga
 
 from collections.abc import Mapping, Sequence
 
-from knarr.control.api.pods.annotations import FILL_VOLUMES
+from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ID_PEERS
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.dev.project.documents import key_of, template_of
+from knarr.ctl.dev.project.documents import add_metadata, key_of, template_of
 from knarr.ctl.dev.targets.pods.compose import continuity
 from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.templates import REVISION, Version, Workload
+from knarr.ctl.projects.compose import keep_id
 from knarr.ctl.projects.compose.local import lost_data_note
 from knarr.ctl.projects.compose.project import Project, replicas_of
 from knarr.ctl.projects.names import object_name
@@ -49,6 +50,19 @@ class ServiceVolumes:
                 if service.get("pull_policy") != "never":
                     self._images.pull(reference)
             documents[:0] = self._change(project, name, workload, image)
+            if self._keeps_id and object_name(name) not in self._old_revisions:
+                self._name_peers(project, name, workload, versions)
+
+    def _name_peers(self, project: Project, name: str, workload: Document, versions: Mapping[str, Version]) -> None:
+        """Give the pods the mapping of IDs of the services that share their volumes."""
+
+        def user_of(other: str) -> str:
+            image = self._images.find(versions[other].image if other in versions else project.image_of(other))
+            return str((image.get("config") or {}).get("User", ""))
+
+        # The annotation has no image of a build, because every rebuild of a peer would then replace these pods.
+        if peers := keep_id.peers_annotation(project, name, project.image_of, user_of):
+            add_metadata(workload["spec"]["template"], "annotations", KEEP_ID_PEERS, peers)
 
     def find_blocked(self, workloads: Sequence[Workload]) -> dict[str, str]:
         """The workloads that must not start as they are, each with the reason."""

@@ -1,0 +1,216 @@
+"""Chooses the mapping of a new container, and prepares its volumes for it.
+
+The locks of the volumes are held from the choice until the container is listed as their user. So two containers that
+are created at once see each other, and no volume is converted under a container.
+"""
+
+import logging
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, replace
+from pathlib import Path, PurePath
+
+from knarr.concurrency.tasks import in_thread
+from knarr.containers import id_sharing
+from knarr.containers.id_sharing import Member, SharedVolume, Sharing
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.extensions import KEEP_ID, KUBELET_LABEL, NO_KEEP_ID
+from knarr.cri_runtime.pod.keep_id import choice, needs, volume_owners
+from knarr.cri_runtime.pod.keep_id.choice import UNMAPPED, Ids
+from knarr.cri_runtime.pod.keep_id.volume_owners import Record
+from knarr.cri_runtime.pod.records import ContainerRecord
+from knarr.cri_runtime.pod.spec_file import read_spec
+from knarr.cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.pod.users import User
+from knarr.cri_runtime.shim.spec import Spec
+from knarr.linux.privileges import PRIVILEGES
+from knarr.protos.cri import runtime_pb2 as cri
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Mapping:
+    """The outcome for one container."""
+
+    ids: Ids = UNMAPPED
+    bind_user: int = 0
+    """The user that its bind mounts need mapped, even if keep-id is off; 0 for none."""
+    named_users: Sequence[Ids] = ()
+    """The users that get a name if the image has none for them."""
+    warnings: Sequence[str] = ()
+
+    @property
+    def is_swapped(self) -> bool:
+        """Whether the container gets a user namespace of its own."""
+        return self.ids != UNMAPPED
+
+    def add_to(self, document: Spec) -> None:
+        """Record the outcome in the container's spec."""
+        if self.is_swapped:
+            document["swapped_ids"] = self.ids
+        if self.bind_user:
+            document["bind_user"] = self.bind_user
+        if self.warnings:
+            document["id_warnings"] = list(self.warnings)
+
+
+@dataclass(frozen=True)
+class _Use:
+    """A volume, and the other containers that mount it."""
+
+    volume: SharedVolume
+    record: Record | None
+    running: dict[str, Ids]
+    """The mapping of each container that runs or is about to, by a description of it."""
+
+
+async def assign(
+    runtime: RuntimeState, container_id: str, config: cri.ContainerConfig, user: User, tables: needs.Tables
+) -> Mapping:
+    """Choose the mapping, and enter the container in ``runtime.mapped_in_creation``. Raises InvalidConfig, OSError."""
+    process_user = [(user.uid, user.gid)] if user.uid else []
+    if not PRIVILEGES.is_confined:
+        return Mapping()
+    if PRIVILEGES.has_one_id:  # every user is the host user
+        is_requested = config.annotations.get(KEEP_ID, NO_KEEP_ID) != NO_KEEP_ID
+        return Mapping(named_users=process_user if is_requested else ())
+    own = needs.of_container(config, user, tables)
+    sharing = _sharing_of(config)
+    peers = await _required_by_peers(runtime, sharing.peers, tables)
+    volumes = {volume.path: volume for volume in sharing.volumes}
+    async with AsyncExitStack() as stack:
+        for path in sorted(volumes):
+            await stack.enter_async_context(runtime.volume_mapping(path))
+        uses = [await _inspect(runtime, volume) for volume in volumes.values()]
+        running = [ids for use in uses for ids in use.running.values()]
+        recorded = [use.record.ids for use in uses if use.record]
+        ids = choice.choose(own, [ids for _, ids in peers], running, recorded, runtime.keeps_id)
+        # A placeholder of the engine has no mounts, and never runs.
+        may_write = user.uid != 0 and bool(config.mounts)
+        warnings = []
+        for use in uses:
+            warnings += await _prepare(runtime, use, ids, may_write)
+        runtime.mapped_in_creation[container_id] = config, ids
+    warnings = warnings or _peer_conflicts(peers, ids)
+    for warning in warnings:
+        log.warning(warning, extra={"container": container_id[:13]})
+    bind_ids = own.requested or own.bind_ids or UNMAPPED
+    named_users = [] if ids == UNMAPPED else [*process_user, ids]
+    return Mapping(ids, bind_ids[0], named_users, warnings)
+
+
+def with_volume_group(user: User, ids: Ids, config: cri.ContainerConfig, pod: cri.PodSandboxConfig) -> User:
+    """Pure: the user, with the group that gives access to the volumes of a pod whose ``fsGroup`` is the mapped group.
+
+    The kubelet gives the files that group's ID on the node, which is group 0 in the container.
+    """
+    is_volume_group = KUBELET_LABEL in pod.labels and ids[1] in config.linux.security_context.supplemental_groups
+    if not is_volume_group or 0 in user.groups:
+        return user
+    return replace(user, groups=(*user.groups, 0))
+
+
+def _sharing_of(config: cri.ContainerConfig) -> Sharing:
+    try:
+        return id_sharing.decode(config.annotations.get(id_sharing.ANNOTATION, ""))
+    except ValueError as err:
+        text = f"must be a JSON object with volumes and peers: {err}"
+        raise InvalidConfig(f'config.annotations["{id_sharing.ANNOTATION}"]', text) from None
+
+
+async def _required_by_peers(
+    runtime: RuntimeState, peers: Sequence[Member], tables: needs.Tables
+) -> list[tuple[Member, Ids]]:
+    required = []
+    for peer in peers:
+        if not runtime.keeps_id and not peer.is_adjacent:
+            continue
+        peer_needs = await needs.of_peer(peer, runtime.images, tables)
+        ids = peer_needs.required(runtime.keeps_id) if peer_needs else None
+        if ids is not None:
+            required.append((peer, ids))
+    return required
+
+
+def _peer_conflicts(peers: Sequence[tuple[Member, Ids]], own: Ids) -> list[str]:
+    """Warn about peers that are not running yet, because a client shows warnings only when it creates a container."""
+    return [
+        choice.conflict_warning("their common volumes", own, f"container {peer.name}", ids)
+        for peer, ids in peers
+        if peer.is_adjacent and ids[0] != own[0]
+    ]
+
+
+async def _inspect(runtime: RuntimeState, volume: SharedVolume) -> _Use:
+    record = await in_thread(volume_owners.read, Path(volume.path)) if volume.is_owned else None
+    running = {}
+    for config, ids in runtime.mapped_in_creation.values():
+        if _mounts(config, volume):
+            running[_describe(config)] = ids
+    for container in runtime.containers.values():
+        if _is_active(runtime, container.record) and _mounts(container.record.message, volume):
+            running[_describe(container.record.message)] = _mapping_of(runtime, container.record)
+    return _Use(volume, record, running)
+
+
+def _is_active(runtime: RuntimeState, record: ContainerRecord) -> bool:
+    if record.status.state != "created":
+        return record.status.state == "running"
+    sandbox = runtime.sandboxes.get(record.sandbox_id)
+    return sandbox is not None and sandbox.record.ready
+
+
+def _mounts(config: cri.ContainerConfig, volume: SharedVolume) -> bool:
+    """Whether a container mounts a volume. The kubelet mounts a sub-path from elsewhere, so its annotation counts."""
+    if any(PurePath(mount.host_path).is_relative_to(volume.path) for mount in config.mounts):
+        return True
+    return bool(config.mounts) and any(other.path == volume.path for other in _sharing_of(config).volumes)
+
+
+def _describe(config: cri.ContainerConfig) -> str:
+    pod = config.labels.get("io.kubernetes.pod.name")
+    return f"container {config.metadata.name}" + (f" of pod {pod}" if pod else "")
+
+
+def _mapping_of(runtime: RuntimeState, record: ContainerRecord) -> Ids:
+    spec = read_spec(runtime.container_home(record.id))
+    uid, gid = spec.get("swapped_ids", UNMAPPED) if spec else UNMAPPED
+    return uid, gid
+
+
+async def _prepare(runtime: RuntimeState, use: _Use, ids: Ids, may_write: bool) -> list[str]:
+    """Bring a volume to the mapping ``ids`` if it is idle. Returns warnings."""
+    volume, path = use.volume, Path(use.volume.path)
+    others = {name: other for name, other in use.running.items() if other != ids}
+    if others:
+        if volume.is_owned and may_write and not volume.is_readonly:
+            await in_thread(volume_owners.write, path, Record(max(ids, *others.values()), is_mixed=True))
+        return [choice.conflict_warning(f"volume {volume.name}", ids, *other) for other in others.items()]
+    if not volume.is_owned or use.record == Record(ids):
+        return []
+    if use.record is None and _is_known_to_fit(runtime, use, ids):
+        await in_thread(volume_owners.write, path, Record(ids), (), ids != UNMAPPED)
+        return []
+    if use.running:
+        return []
+    source = use.record.ids if use.record and not use.record.is_mixed else None
+    count = await in_thread(volume_owners.convert, path, source, ids)
+    if source is not None or not count:
+        return []
+    return [
+        f"Volume {volume.name} was written with another mapping of IDs. To keep it usable with keep-id, its files of "
+        f"root and of {choice.describe(ids)} now all belong to {choice.describe(ids)} ({count} changed)."
+    ]
+
+
+def _is_known_to_fit(runtime: RuntimeState, use: _Use, ids: Ids) -> bool:
+    """Whether a volume without a record is new, or all containers of an earlier release had this mapping for it."""
+    if volume_owners.is_new(Path(use.volume.path)):
+        return True
+    earlier = set()
+    for container in runtime.containers.values():
+        config = container.record.message
+        if id_sharing.ANNOTATION not in config.annotations and _mounts(config, use.volume):
+            earlier.add(_mapping_of(runtime, container.record))
+    return ids != UNMAPPED and earlier == {ids}

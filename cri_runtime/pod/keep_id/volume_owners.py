@@ -1,0 +1,149 @@
+"""Keeps the owners in a volume right when the next container has another mapping than the last.
+
+A record beside the volume names the mapping that its files are stored for. Converting a volume exchanges IDs, which
+cannot be repeated after a crash. So the new owner of each file is first written to the record, durably; applying that
+list is idempotent, and the list is dropped once the changes are on disk. :func:`read` completes a list that it finds.
+
+The mapping is unknown for a volume of an earlier release, and for one that two mappings have used at once. Its user's
+files may then be stored under either ID, so the user gets both: see :func:`plan_owner`.
+
+All functions block and raise OSError. The caller ensures that no container is using a volume that it converts.
+"""
+
+import errno
+import json
+import os
+import stat
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from knarr.containers.id_sharing import record_path
+from knarr.cri_runtime.pod.keep_id.choice import UNMAPPED, Ids
+from knarr.linux.bulk_sync import walk
+from knarr.linux.constants import O_PATH, RESOLVE_BENEATH, RESOLVE_NO_SYMLINKS, RESOLVE_NO_XDEV
+from knarr.linux.id_swap import IdSwap
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held, openat2
+from knarr.storage.files import replace_file
+from knarr.storage.stored_records import NewerFormat, check_version
+
+VERSION = 1
+CAPABILITIES = "security.capability"
+OUT_OF_REACH = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV)
+"""The errors for a path that is gone, or that leads through a link or into another mount."""
+
+
+@dataclass(frozen=True)
+class Record:
+    """The mapping that a volume's files are stored for."""
+
+    ids: Ids
+    is_mixed: bool = False
+    """Whether a container with another mapping may also have written to it."""
+
+
+class Change(NamedTuple):
+    """The new owner of a file, and the attributes that chown(2) clears."""
+
+    path: str
+    uid: int
+    gid: int
+    mode: int
+    capabilities: str
+
+
+def plan_owner(owner: Ids, source: Ids | None, target: Ids) -> Ids:
+    """Pure: the owner on the node under the mapping ``target``, of a file that was written under ``source``.
+
+    If ``source`` is unknown, the files that would appear as root's go to the mapped user. No file goes to root, so a
+    wrong guess never creates a setuid-root program.
+    """
+    if source is None:
+        uid, gid = owner
+        return 0 if uid == target[0] else uid, 0 if gid == target[1] else gid
+    in_container = IdSwap(*source)(*owner)
+    return IdSwap(*target)(*in_container)
+
+
+def read(volume: Path) -> Record | None:
+    """The record of a volume, after completing an interrupted conversion. None if it is missing or damaged."""
+    path = record_path(volume)
+    try:
+        row = json.loads(path.read_bytes())
+        check_version(row, VERSION, path)
+        record = Record((int(row["uid"]), int(row["gid"])), bool(row.get("is_mixed")))
+        changes = [Change(*change) for change in row.get("changes", ())]
+    except NewerFormat as err:
+        raise OSError(errno.ENOTSUP, str(err)) from None
+    except (FileNotFoundError, ValueError, KeyError, TypeError):
+        return None
+    if changes:
+        _apply(volume, changes)
+        write(volume, record)
+    return record
+
+
+def write(volume: Path, record: Record, changes: Sequence[Change] = (), is_durable: bool = True) -> None:
+    """Replace the record of a volume."""
+    uid, gid = record.ids
+    row = {"version": VERSION, "uid": uid, "gid": gid, "is_mixed": record.is_mixed, "changes": changes}
+    parent = volume.parent.stat()
+    replace_file(record_path(volume), json.dumps(row), 0o600, durable=is_durable)
+    # The engine reports this time as that of the volume's creation.
+    os.utime(volume.parent, ns=(parent.st_atime_ns, parent.st_mtime_ns))
+
+
+def is_new(volume: Path) -> bool:
+    """Whether a volume is as it was created: empty, and owned by the node's root."""
+    with os.scandir(volume) as entries:
+        return not any(entries) and volume.stat().st_uid == 0
+
+
+def convert(volume: Path, source: Ids | None, target: Ids) -> int:
+    """Store a volume for the mapping ``target``. Returns the number of files whose owner has changed."""
+    if source is None and target == UNMAPPED:
+        return 0  # the mapping stays unknown
+    changes = []
+    for path, info in [(".", volume.stat()), *walk(volume)]:
+        owner = info.st_uid, info.st_gid
+        new_owner = plan_owner(owner, source, target)
+        if new_owner != owner:
+            changes.append(Change(path, *new_owner, info.st_mode, _read_capabilities(volume / path)))
+    if changes:
+        write(volume, Record(target), changes)
+        _apply(volume, changes)
+    write(volume, Record(target))
+    return len(changes)
+
+
+def _read_capabilities(path: Path) -> str:
+    with suppress(OSError):  # most files have none
+        return os.getxattr(path, CAPABILITIES, follow_symlinks=False).hex()
+    return ""
+
+
+def _apply(volume: Path, changes: Sequence[Change]) -> None:
+    with Held(os.open(volume, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
+        for change in changes:
+            try:
+                _change_owner(root, change)
+            except OSError as err:
+                if err.errno not in OUT_OF_REACH:
+                    raise OSError(err.errno, f"cannot change the owner: {err.strerror}", volume / change.path) from err
+        syscall("syncfs", root, subject=str(volume))
+
+
+def _change_owner(root: int, change: Change) -> None:
+    resolve = RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS | RESOLVE_NO_XDEV
+    with Held(openat2(root, change.path, O_PATH | os.O_NOFOLLOW, resolve=resolve)) as fd:
+        file = Path(f"/proc/self/fd/{fd}")  # for a link, this is the link itself
+        os.chown(file, change.uid, change.gid)
+        if not stat.S_ISREG(os.fstat(fd).st_mode):
+            return
+        if change.mode & (stat.S_ISUID | stat.S_ISGID):
+            file.chmod(stat.S_IMODE(change.mode))
+        if change.capabilities:
+            os.setxattr(file, CAPABILITIES, bytes.fromhex(change.capabilities))
