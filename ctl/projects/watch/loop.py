@@ -31,12 +31,13 @@ from knarr.ctl.lib.errors import CtlError, explain
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.progress import report_progress, warn
-from knarr.ctl.projects.watch.builder import Builder
+from knarr.ctl.projects.watch.builder import Builder, with_bases
 from knarr.ctl.projects.watch.dependencies import awaited_build, users_of
 from knarr.ctl.projects.watch.extension import Extension
 from knarr.ctl.projects.watch.files import Change, Watcher
 from knarr.ctl.projects.watch.images import Images
 from knarr.ctl.projects.watch.overlay import Overlay
+from knarr.ctl.projects.watch.reach import find_unreached
 from knarr.ctl.projects.watch.rules import RELOAD, Rule, reload_rules, rules_of
 
 POLL_S = 0.5
@@ -85,11 +86,11 @@ class Loop:
     """The edit loop of one project. Only ``wake`` and ``call_soon`` may be called from another thread.
 
     If it ``is_quiet``, it prints the output of a build only if that fails. With an ``owner``, each build also gets a
-    name of its content (``images.py``).
+    name of its content (``images.py``), and a synced file also reaches the images that are built on its own.
     """
 
     def __init__(self, context: Context, prunes: bool = True, is_quiet: bool = False, owner: str = "") -> None:
-        self._prunes = prunes
+        self._prunes, self._follows_images = prunes, bool(owner)
         self.images = Images(context)
         self.builder = Builder(context, self.images, owner, is_quiet, self.wake)
         self.pinned = self.builder.pinned
@@ -165,7 +166,7 @@ class Loop:
                 if time.monotonic() > pruned_at + PRUNE_S and not self.builder.running:
                     self._prune()
                     pruned_at = time.monotonic()
-                if changes := self.extension.classify(self._watcher.changes(paths)) if (paths := self._wait()) else []:
+                if changes := self._wait_for_changes():
                     report_progress(f"Changed: {_summarize([*dict.fromkeys(relpath(item.path) for item in changes)])}")
                     self.error = ""
                     self._handle(changes)
@@ -191,6 +192,12 @@ class Loop:
             self.on_prune()
             self.images.prune()
         gc.collect()  # ctl sets a threshold for short commands, at which garbage would stay for hours
+
+    def _wait_for_changes(self) -> list[Change]:
+        paths = self._wait()
+        if not paths:
+            return []
+        return self.extension.classify(self._watcher.changes(paths))
 
     def _wait(self) -> set[Path]:
         """The paths of all events that have arrived, or that arrive within POLL_S."""
@@ -227,7 +234,7 @@ class Loop:
         self._rules, self._needs_rules = rules_of(self._project, warn), False
         self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
 
-    def _handle(self, changes: Sequence[Change]) -> None:
+    def _handle(self, changes: Sequence[Change], is_deferred: bool = False) -> None:
         self._needs_load |= any(change.rule.action == RELOAD for change in changes)
         self._needs_rules |= any(change.path.name.endswith(".dockerignore") for change in changes)
         by_service: dict[str, list[Change]] = defaultdict(list)
@@ -238,6 +245,8 @@ class Loop:
         self.builder.request(
             [name for name, own in by_service.items() if name in stuck or any(c.rule.action == "rebuild" for c in own)]
         )
+        for name in by_service if self._follows_images and not is_deferred else ():
+            self._reach_other_services(name, changes)
         for name, own in by_service.items():
             own = self._deferred.pop(name, []) + [change for change in own if change.rule.action != "rebuild"]
             if own and self._defers_syncs(name):
@@ -250,6 +259,19 @@ class Loop:
                 self._sync_errors.pop(name, None)
                 with _reporting(partial(self._report_sync_failure, name)):
                     self._sync(name, own)
+
+    def _reach_other_services(self, name: str, changes: Sequence[Change]) -> None:
+        dependents, sharing = find_unreached(self._project, name, changes)
+        if name in users_of(self._project, self.builder.queued):
+            return
+        if dependents:
+            report_progress(f"Rebuilding {name} instead of syncing it: {', '.join(sorted(dependents))} is built on it")
+            return self.builder.request([name])
+        for other in sorted(sharing):
+            warn(
+                f"{other} runs the image of {name}, but keeps the old files until the next build: "
+                "give it the same rules under develop.watch"
+            )
 
     def _defers_syncs(self, name: str) -> bool:
         return name in self.builder.running or name in self._undeployed - self.builder.queued
@@ -295,11 +317,19 @@ class Loop:
                 self._load()
             elif self._needs_rules and not self.error:
                 self._update_rules()
+            self._rebuild_synced_bases()
             self.builder.start(self.extension)
             if not self.error:
                 self._deploy()
         for name in [name for name in self._deferred if not self._defers_syncs(name)]:
-            self._handle(self._deferred.pop(name))
+            self._handle(self._deferred.pop(name), is_deferred=True)
+
+    def _rebuild_synced_bases(self) -> None:
+        """A build must not start from an image that lacks the files that were synced since."""
+        synced = {name for name, overlay in self.overlays.items() if overlay.differs_from_image}
+        if self._follows_images and synced and self.builder.queued:
+            bases = with_bases(self._project, self.builder.queued) - self.builder.outdated
+            self.builder.request([name for name in bases if users_of(self._project, [name]) & synced])
 
     def _find_held(self) -> dict[str, str]:
         """The services that cannot be deployed yet, each with the service whose build it waits for."""

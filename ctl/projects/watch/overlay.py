@@ -48,6 +48,11 @@ class Overlay:
     hooks: list[Hook] = field(default_factory=list)
     """The commands of ``sync+exec`` that have run. A new container needs them again."""
 
+    @property
+    def differs_from_image(self) -> bool:
+        """Whether a new build would have other files than the last one."""
+        return any(entry.is_in_image for entry in self.entries.values())
+
     def add(self, change: Change) -> None:
         """Record the change of a rule that has a target."""
         rule, is_directory = change.rule, any(stamp.is_directory for stamp in [change.new or change.old] if stamp)

@@ -13,8 +13,10 @@ from support.waiting import until
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch import builder, loop
 from knarr.ctl.projects.watch.files import EVERYTHING, Index, Watcher
+from knarr.ctl.projects.watch.images import Image
 from knarr.ctl.projects.watch.overlay import Overlay, archive, copied, removal_commands
 from knarr.ctl.projects.watch.rules import Rule, reload_rules, rules_of
 
@@ -147,13 +149,13 @@ class Recorder:
     def __init__(self, directory, edits):
         self.directory, self.edits, self.calls = directory, list(edits), []
 
-    def run(self, monkeypatch):
+    def run(self, monkeypatch, owner=""):
         monkeypatch.setattr(builder, "build", self.build)
         monkeypatch.setattr(loop, "Images", lambda context: self)
         monkeypatch.setattr(Watcher, "_watch_directories", lambda *_: None)
         monkeypatch.setattr(loop.Loop, "_wait", self.wait)
         monkeypatch.setattr(loop, "GATHER_S", 600)
-        self.loop = loop.Loop(None, prunes=False)
+        self.loop = loop.Loop(None, prunes=False, owner=owner)
         with pytest.raises(KeyboardInterrupt):
             self.loop.run(self)
         return self.calls
@@ -214,3 +216,50 @@ def test_initial_sync_files_outlast_a_build(tmp_path: Path, monkeypatch):
     text = SYNC.replace("target:", "initial_sync: true, target:")
     write(tmp_path, {"compose.yaml": text, "Dockerfile": "", "src/a": ""})
     assert Recorder(tmp_path, [{"Dockerfile": "new"}]).run(monkeypatch) == ["build", "deploy ['/app/a']"] * 2
+
+
+class OwnRecorder(Recorder):
+    """Records which images are built, for a loop with an owner."""
+
+    def find(self, name):
+        return None
+
+    def pin(self, draft):
+        return Image("id", "", draft)
+
+    def build(self, context, project, names):
+        self.calls.append(f"build {names[0]}")
+
+    def deploy(self, overlays, rebuilt, held):
+        pass
+
+    def sync(self, name, overlays, restart, hooks):
+        self.calls.append(f"sync {name}")
+
+
+SAME_RULE = "develop: {watch: [{path: src, action: sync, target: /app}]}"
+
+
+@pytest.mark.parametrize(
+    ("worker", "edits", "expected"),
+    [
+        ("build: worker", ["src/a"], "build web, build worker"),
+        ("build: worker, volumes: ['./src:/app']", ["src/a"], "sync web"),
+        (
+            f"build: worker, {SAME_RULE}",
+            ["src/a", "worker/Dockerfile"],
+            "sync web, sync worker, build web, build worker",
+        ),
+        ("image: p-web", ["src/a"], "sync web, warning"),
+        (f"image: p-web, {SAME_RULE}", ["src/a"], "sync web, sync worker"),
+    ],
+)
+def test_a_synced_file_reaches_every_service_that_gets_it_through_the_image(
+    tmp_path, monkeypatch, capsys, worker, edits, expected
+):
+    warn.cache_clear()
+    text = SYNC.removesuffix("}") + f", worker: {{{worker}}}}}"
+    write(tmp_path, {"compose.yaml": text, "Dockerfile": "", "worker/Dockerfile": "FROM p-web", "src/a": ""})
+    calls = OwnRecorder(tmp_path, [{name: "FROM p-web\n"} for name in edits]).run(monkeypatch, "owner")
+    calls += ["warning"] * ("worker runs the image of web, but keeps the old files" in capsys.readouterr().err)
+    assert ", ".join(calls[2 if "build:" in worker else 1 :]) == expected
