@@ -220,7 +220,7 @@ def test_a_change_interrupts_a_stuck_hook_and_a_sync_needs_no_upgrade(shop: Shop
     shop.template("seed", hook("seed", "pre-install", "time.sleep(999)"), hook("farewell", "pre-delete", "exit(1)"))
     os.chown(shop.path / "chart", USER, USER)
     with shop.running(f"{shop.dev} -f chart") as output:
-        output.expect("(?s)helm dependency build.*seed sees one")
+        output.expect("(?s)Packaging .*seed sees one")
     assert "is interrupted" in output.path.read_text() and shop.history() == ["failed"]
     with shop.running(f"{shop.dev} -f chart") as output:
         output.expect("Installing Helm release")

@@ -22,7 +22,7 @@ from knarr.control.api.serialization.documents import Document, Manifest
 from knarr.control.client import Client
 from knarr.ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version, run_helm
 from knarr.ctl.lib.console.text_files import read_text
-from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.handed_files import require_small_chart, require_small_file
 from knarr.rpc.blocking_client import run_blocking
 
@@ -36,10 +36,6 @@ ESTABLISHED_S = 30
 _FINAL_ERROR = re.compile("cluster unreachable|connection refused|error calling lookup|execution error at")
 """The cluster is down, or a template has rejected what it found there. Rendering without it would hide that."""
 _FIRST_TEMPLATE = re.compile(r"^(?=---\n# Source: [^/\n]+/(?:charts/[^/\n]+/)*templates/)", re.MULTILINE)
-
-
-class MissingDependencies(CtlError):
-    """A chart's dependencies are not in its directory charts/."""
 
 
 @dataclass(frozen=True)
@@ -56,6 +52,8 @@ class Release:
     """A directory, a .tgz file, ``REPOSITORY/NAME``, a URL, or a name in ``repo``."""
     repo: str = ""
     version: str = ""
+    updates_dependencies: bool = True
+    """Whether ``ctl dev`` may change the chart's directory charts/."""
 
     def arguments(self) -> list[str]:
         """The last arguments of ``helm install``, ``upgrade`` and ``template``."""
@@ -115,7 +113,7 @@ def preview(release: Release) -> Preview:
     except (HelmError, DecodeError) as err:
         message = f"helm cannot render {release.chart}: {err}"
         if "missing in charts/ directory" in message:
-            raise MissingDependencies(f"{message}\nRun: helm dependency build {shlex.quote(release.chart)}") from None
+            message += f"\nRun: helm dependency build {shlex.quote(release.chart)}"
         fail(message)
 
 

@@ -1,17 +1,14 @@
 """Previews the Helm releases of an application, to find their images, and lists the files to watch for them."""
 
 import json
-import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.control.api.codec import DecodeError, from_json
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.client.helm.program import HelmError, run_helm
 from knarr.ctl.client.objects.charts import (
     CHART_FILE,
     NO_CLUSTER,
-    MissingDependencies,
     Preview,
     Release,
     in_namespace,
@@ -21,12 +18,12 @@ from knarr.ctl.client.objects.charts import (
 )
 from knarr.ctl.client.objects.manifests import Rendered, read_manifests
 from knarr.ctl.dev.project.documents import CHART, add_metadata, key_of
+from knarr.ctl.dev.project.subcharts import DEPENDENCY_FILES, LOCK_FILES, local_subcharts, refresh_subcharts
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
-from knarr.ctl.projects.progress import report_progress
 from knarr.ctl.projects.watch.rules import ALL_FILES
 
-CHART_FILES = (CHART_FILE, "Chart.lock", "values.yaml", "values.schema.json", ".helmignore")
+CHART_FILES = (*DEPENDENCY_FILES, *LOCK_FILES, "values.yaml", "values.schema.json", ".helmignore")
 CHART_SUBDIRECTORIES = ("templates", "charts", "crds", "files")
 
 
@@ -35,22 +32,30 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> tuple[list
 
     The objects of crds/ do not get ``CHART``. They are applied like manifests, because an upgrade ignores them.
     """
-    sources.update(path for release in releases for path in _sources(release))
+    sources.update(path for release in releases for path in sources_of(release))
     named = [*map(with_name, releases)]
     documents: list[Document] = []
     for number, release in enumerate(named, 1):
         if any((other.namespace, other.name) == (release.namespace, release.name) for other in named[number:]):
             fail(f"two Helm releases are named {release.name}: omit --release, or give each chart its own name")
-        definitions, objects = _preview_with_dependencies(release)
-        if definitions:
-            text = Rendered(f"the CRDs of {release.chart}", "\n".join(map(json.dumps, definitions)))
-            documents += [manifest.known_fields() for manifest in read_manifests([text], validation="warn")]
-        require_types(objects, release)
-        objects = in_namespace(objects, release.namespace)  # helm reports unknown kinds
-        for document in objects:
-            add_metadata(document, "annotations", CHART, str(number))
-        documents += objects
+        if _is_directory(release):  # a dry run changes no files
+            refresh_subcharts(Path(release.chart), release.kubeconfig != NO_CLUSTER and release.updates_dependencies)
+        definitions, objects = preview_objects(release, str(number))
+        documents += definitions + objects
     return documents, named
+
+
+def preview_objects(release: Release, number: str) -> Preview:
+    """The objects of a named release, whose value of ``CHART`` is ``number``. Raises CtlError."""
+    definitions, objects = preview(release)
+    if definitions:
+        text = Rendered(f"the CRDs of {release.chart}", "\n".join(map(json.dumps, definitions)))
+        definitions = [manifest.known_fields() for manifest in read_manifests([text], validation="warn")]
+    require_types(objects, release)
+    objects = in_namespace(objects, release.namespace)  # helm reports unknown kinds
+    for document in objects:
+        add_metadata(document, "annotations", CHART, number)
+    return Preview(definitions, objects)
 
 
 def require_types(documents: Sequence[Document], release: Release) -> None:
@@ -62,24 +67,15 @@ def require_types(documents: Sequence[Document], release: Release) -> None:
             fail(f"error validating {key_of(document)} of the chart {release.chart}: {err}")
 
 
-def _preview_with_dependencies(release: Release) -> Preview:
-    try:
-        return preview(release)
-    except MissingDependencies:
-        if release.kubeconfig == NO_CLUSTER or not Path(release.chart).is_dir():  # a dry run changes no files
-            raise
-    command = f"helm dependency build {shlex.quote(release.chart)}"
-    report_progress(f"Running: {command}")
-    try:
-        run_helm(["dependency", "build", "--", release.chart], release.kubeconfig)
-    except HelmError as err:
-        fail(f"the dependencies of {release.chart} are missing: {err}\nFix that, and run: {command}")
-    return preview(release)
+def sources_of(release: Release) -> list[Path]:
+    """The local files of a release, in the format of ``reload_rules``."""
+    chart = Path(release.chart)
+    charts = [chart, *local_subcharts(chart)] if _is_directory(release) else [*filter(is_chart, [chart])]
+    return [*release.files(), *(path for item in charts for path in _chart_sources(item))]
 
 
-def _sources(release: Release) -> list[Path]:
-    files = release.files()
-    return files + _chart_sources(Path(release.chart)) if is_chart(Path(release.chart)) else files
+def _is_directory(release: Release) -> bool:
+    return not release.repo and Path(release.chart, CHART_FILE).is_file()
 
 
 def _chart_sources(chart: Path) -> list[Path]:
