@@ -27,7 +27,7 @@ COPY src src
 RUN cat src/* | sha256sum >index.html
 CMD ["httpd", "-f", "-p", "8000"]
 """
-READY = re.compile(r"^(?:\w+/)?(\w+) is ready$")
+READY = re.compile(r"^(?:\w+/)?(\w+) is ready\b")
 
 
 def run(rounds: int, seconds: float) -> Section:

@@ -16,6 +16,8 @@ LIST_NAMESPACE, LIST_NAME, LIST_KEY = "kube-system", "knarr-workload-images", "i
 """The ConfigMap with the images of all workloads, a line each. Only a cluster of 'ctl up --kubernetes' has it."""
 BUILT_LIST_NAME = "knarr-built-images"
 """The ConfigMap in the same namespace with the images that the test kit has built."""
+NAMED_IMAGES = "knarr.dev/images"
+"""An annotation: further images that an object needs, as for the pods that it starts, with spaces between them."""
 
 _TEMPLATED = ("replicationcontrollers", "replicasets", "deployments", "daemonsets", "statefulsets", "jobs")
 _POD_SPECS = {
@@ -35,7 +37,11 @@ def workload_kinds(kinds: Kinds) -> list[Kind]:
 
 
 def images_of(obj: Any) -> set[str]:
-    """The images of all containers and image volumes of an object of one of the ``workload_kinds``."""
+    """The images of the containers, image volumes and ``NAMED_IMAGES`` of an object of the ``workload_kinds``."""
+    return _in_spec(obj).union(obj.metadata.annotations.get(NAMED_IMAGES, "").split())
+
+
+def _in_spec(obj: Any) -> set[str]:
     if obj.DESCRIPTOR.file.package == PACKAGE:
         return _in_json(obj.content.raw)
     if obj.DESCRIPTOR.name == "ControllerRevision":

@@ -5,13 +5,24 @@ A published port may be that of a debugger. debugpy takes the first connection f
 
 import json
 import socket
-from contextlib import closing
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import NamedTuple
 
 from knarr.linux.port_holder import servers
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of
 
 TIMEOUT_S = 5.0
+
+
+class Observation(NamedTuple):
+    """What the runtime knows of a pod, which may be newer than the pod's status."""
+
+    has_exited: bool = False
+    """Whether a container has exited that the status calls running."""
+    ports: set[int] | None = None
+    """The TCP ports on which it accepts connections from outside; None if they are not known."""
 
 
 async def is_listening(pod: Pod, host_port: int, runtime: str) -> bool:
@@ -21,23 +32,37 @@ async def is_listening(pod: Pod, host_port: int, runtime: str) -> bool:
     """
     ports = (port for container in pod.spec.containers for port in container.ports if port.protocol in ("", "TCP"))
     numbers = {port.containerPort for port in ports if port.hostPort == host_port}
-    running = [status.containerID for status in pod.status.containerStatuses if status.state.HasField("running")]
-    if not numbers or not running:
+    if not numbers or not _running_ids(pod):
         return False
-    if not runtime or not (pid := await _pid_of(running[0].rpartition("/")[2], runtime)):
-        return True
-    listeners = (server for server in servers(socket.IPPROTO_TCP, str(pid)) if server.port in numbers)
-    return any(server.address != "::1" and not server.address.startswith("127.") for server in listeners)
+    observed = await observe(pod, [runtime] if runtime else [])
+    return not observed.has_exited if observed.ports is None else bool(numbers & observed.ports)
 
 
-async def _pid_of(container_id: str, runtime: str) -> int:
+async def observe(pod: Pod, runtimes: Sequence[str]) -> Observation:
+    """Ask the one of the ``runtimes`` that has the pod's containers."""
+    pids = [await _find_pid(container_id, runtimes) for container_id in _running_ids(pod)]
+    if not any(pids):
+        return Observation(has_exited=0 in pids)
+    listeners = servers(socket.IPPROTO_TCP, str(next(filter(None, pids))))
+    ports = {item.port for item in listeners if item.address != "::1" and not item.address.startswith("127.")}
+    return Observation(0 in pids, ports)
+
+
+def _running_ids(pod: Pod) -> list[str]:
+    running = (status for status in pod.status.containerStatuses if status.state.HasField("running"))
+    return [status.containerID.rpartition("/")[2] for status in running]
+
+
+async def _find_pid(container_id: str, runtimes: Sequence[str]) -> int | None:
+    """0 if the container has exited, and None if no runtime reports its process."""
     from knarr.protos.cri import runtime_pb2 as cri
 
     methods = methods_of(cri.DESCRIPTOR.services_by_name["RuntimeService"])
     request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)
-    try:
-        with closing(Service(runtime, methods)) as service:
+    for runtime in runtimes:
+        with suppress(CallFailed, OSError), closing(Service(runtime, methods)) as service:
             response = await service.ContainerStatus(request, timeout=TIMEOUT_S)
-    except (CallFailed, OSError):
-        return 0
-    return int(json.loads(response.info.get("info", "{}")).get("pid", 0))
+            if response.status.state == cri.CONTAINER_EXITED:
+                return 0
+            return int(json.loads(response.info.get("info", "{}")).get("pid", 0)) or None
+    return None

@@ -86,7 +86,7 @@ def _format_plan(plan: dict[str, Any]) -> Iterator[str]:
     sections = {
         "Build": _lines(
             plan["build"],
-            "{image} from {dockerfile} in {context}|, target {target}|, arguments {args}"
+            "{image}| from {dockerfile}| with {program}| in {context}|, target {target}|, arguments {args}"
             "|, after {requires}| ({reason})",
         ),
         "Deploy": _lines(plan["releases"], "Helm release {name}| of {chart}")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import Release
+from knarr.ctl.dev.plan.images import link_references
 from knarr.ctl.dev.plan.placement import ENGINE, Placement
 from knarr.ctl.dev.project.application import (
     Application,
@@ -21,10 +22,8 @@ from knarr.ctl.dev.project.application import (
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.selection import select_services
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
-from knarr.ctl.projects.progress import warn
 
 
 @dataclass(frozen=True)
@@ -65,18 +64,15 @@ def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None
     selection, release = request.selection, request.release
     application = load_application(selection, request.directory, sources, release, request.namespace, run_hooks)
     assign_namespaces(application.documents, release.namespace, request.namespace)
-    selected = select_services(application, selection.services)
+    selected = select_services(link_references(application), selection.services)
     return Plan(selected, application.documents, {*application.project.services})
 
 
 def _plan_for_engine(request: Request, sources: set[Path]) -> Plan:
     selection = request.selection
-    project = load_compose_project(selection, request.directory, sources)
+    project = load_compose_project(selection, request.directory, sources, request.project_name)
     if project is None:
         fail("the Compose file is gone: restore it, or start 'ctl dev' again")
-    if request.project_name not in ("", project.name):  # the names of resources and variables depend on it
-        options = Options([*map(str, project.files)], request.project_name, profiles=selection.profiles)
-        project = load(options, request.directory, project.variables, warn, (), sources)
     if not project.services:
         fail("no service selected: activate a profile with --profile")
     names = [find_service(name, project.services) for name in selection.services]

@@ -12,6 +12,7 @@ from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.build_order import bases_of, in_build_order
 from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.builder import with_bases
+from knarr.ctl.projects.watch.reach import dependents_of
 from knarr.ctl.projects.watch.rules import rules_of
 
 Step = dict[str, Any]
@@ -30,7 +31,9 @@ def list_builds(application: Application) -> Iterator[Step]:
     for name in in_build_order(project, with_bases(project, [n for n in project.services if "build" in services[n]])):
         build = services[name]["build"]
         context, dockerfile = Path(build["context"]), build.get("dockerfile", "Dockerfile")
-        if "dockerfile_inline" in build:
+        if "program" in build:
+            dockerfile = ""
+        elif "dockerfile_inline" in build:
             dockerfile = "dockerfile_inline"
         elif context.is_absolute():
             dockerfile = relpath(find_dockerfile(context, str(context / dockerfile)))
@@ -41,6 +44,7 @@ def list_builds(application: Application) -> Iterator[Step]:
             "image": project.image_of(name),
             "context": shorten(build["context"]),
             "dockerfile": dockerfile,
+            "program": build.get("program", ""),
             "target": build.get("target", ""),
             "args": sorted(build.get("args", {})),
             "requires": sorted({*bases_of(project, name).values()}),
@@ -57,19 +61,25 @@ def list_objects(application: Application) -> Iterator[Step]:
         template = template_of(document)
         containers = [item for item in containers_of(template) if {"name", "image"} <= {*item}] if template else []
         images = (project.image_of(own) if (own := application.service_of(c)) else c["image"] for c in containers)
-        yield {**key_of(document)._asdict(), "images": [*dict.fromkeys(images)]}
+        key = key_of(document)
+        named = map(project.image_of, sorted(application.references.get((key.kind, key.name), ())))
+        yield {**key._asdict(), "images": [*dict.fromkeys((*images, *named))]}
 
 
 def list_watches(application: Application) -> Iterator[Step]:
     """What a change of each path causes."""
 
     def watch(service: str, path: Path, action: str, target: str, reason: str) -> Step:
+        if action.startswith("sync") and (dependents := dependents_of(application.project, service)):
+            reason += f"; a rebuild if {', '.join(sorted(dependents))}, which is built on it, needs the file"
         return {"service": service, "path": relpath(path), "action": action, "target": target, "reason": reason}
 
     artifacts = application.pipeline.artifacts if application.pipeline else {}
     for rule in rules_of(application.project, warn):
         declared = application.project.services[rule.service].get("develop", {}).get("watch", ())
-        if any(Path(item["path"]).resolve() == rule.path for item in declared):
+        if rule.service in artifacts and (builder := artifacts[rule.service].builder):
+            yield watch(rule.service, rule.path, "rebuild", "", f"the sources for {builder}")
+        elif any(Path(item["path"]).resolve() == rule.path for item in declared):
             yield watch(rule.service, rule.path, rule.action, rule.target, "develop.watch")
         elif rule.service in artifacts and rule.context:
             sync = artifacts[rule.service].data.get("sync", {})

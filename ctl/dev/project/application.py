@@ -1,7 +1,6 @@
 """Finds what to deploy, and which of its images to build. Reads files, but changes nothing."""
 
 import os
-import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from os.path import relpath
@@ -12,34 +11,39 @@ from knarr.control.api.kinds import by_kind
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, is_auxiliary
 from knarr.ctl.dev.project.charts import read_releases
-from knarr.ctl.dev.project.choice import Choice, Selection, choose_files, has_default_compose_file
-from knarr.ctl.dev.project.discovery.candidates import find_candidates, format_commands
-from knarr.ctl.dev.project.discovery.dockerfiles import base_name, dev_name, guess_sources, sources_of_flags
+from knarr.ctl.dev.project.choice import Selection, choose_files
+from knarr.ctl.dev.project.compose_files import ComposeFiles
+from knarr.ctl.dev.project.discovery.candidates import find_candidates, format_commands, require_choice
+from knarr.ctl.dev.project.discovery.dockerfiles import (
+    base_name,
+    dev_name,
+    find_dockerfiles,
+    guess_sources,
+    image_flag,
+    match_by_name,
+    sources_of_flags,
+)
 from knarr.ctl.dev.project.documents import chart_of, containers_of, defined_by, template_of
-from knarr.ctl.dev.project.skaffold.artifacts import find_artifacts, model_of_artifacts
+from knarr.ctl.dev.project.examples import ask_to_create, find_example
+from knarr.ctl.dev.project.placeholders import is_placeholder, keys_of_placeholder, set_flag
+from knarr.ctl.dev.project.questions import Choose, EnterSetting, Question, UnansweredError, option_for
+from knarr.ctl.dev.project.references import named_images
+from knarr.ctl.dev.project.skaffold.artifacts import builders_of, find_artifacts, model_of_artifacts
 from knarr.ctl.dev.project.skaffold.config import load_config
-from knarr.ctl.dev.project.skaffold.manifests import find_releases, read_objects
+from knarr.ctl.dev.project.skaffold.manifests import add_rendered_releases, find_releases, merge_modules, read_modules
 from knarr.ctl.dev.project.skaffold.pipeline import Pipeline, pipeline_of
 from knarr.ctl.dev.project.sources import find_manifests, read_documents
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.compose.build_order import base_images, bases_of, full_name
 from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX
-from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.model import Service, model_of
 from knarr.ctl.projects.compose.project import Project, may_be_one_shot
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import warn
 
-ENV_TEMPLATES = tuple(
-    pattern.format(word)
-    for word in ("example", "sample", "template", "dist", "default")
-    for pattern in (".env.{}", ".env-{}", ".env_{}", "{}.env", "env.{}")
-)
-"""The names of the examples for a file .env."""
-
-HookRunner = Callable[[Pipeline, str], object]
-"""Runs the hooks of a phase."""
+HookRunner = Callable[[Pipeline, str, Sequence[Sequence[Document]]], object]
+"""Runs the hooks of a phase of the rendering. After it, they get the objects of their modules."""
 
 
 @dataclass(frozen=True)
@@ -58,6 +62,10 @@ class Application:
     """Why each service is built from its Dockerfile, unless a Compose file says so."""
     pipeline: Pipeline | None = None
     """The Skaffold configuration, if that defines the application."""
+    builders: dict[str, str] = field(default_factory=dict)
+    """The service that builds each repository."""
+    references: dict[tuple[str, str], set[str]] = field(default_factory=dict)
+    """The services whose images an object needs where no sync reaches (``references.py``), by its kind and name."""
 
     def possible_one_shots(self) -> set[str]:
         """The names of the workloads whose services may exit successfully, which Compose would not restart."""
@@ -84,33 +92,51 @@ def load_application(
 
     ``release`` has the cluster and the namespace for which charts are rendered. ``namespace`` is that of ``-n``.
     """
+    try:
+        return _load(selection, directory, sources, release, namespace, run_hooks)
+    except UnansweredError:
+        raise
+    except CtlError as err:
+        if questions := _ask_for_named_files(str(err), sources):
+            raise UnansweredError(questions) from err
+        raise
+
+
+def _load(
+    selection: Selection,
+    directory: Path,
+    sources: set[Path],
+    release: Release | None,
+    namespace: str | None,
+    run_hooks: HookRunner | None,
+) -> Application:
     choice = choose_files(selection, directory, sources)
     flags = [*(f"--values={name}" for name in selection.values), *(f"--set={text}" for text in selection.settings)]
+    flags += [set_flag(key, value) for key, value in selection.chart_values.items()]
     release = replace(release or Release(NO_CLUSTER, "default"), name=selection.release, flags=flags)
     if choice.skaffold_file:
         file = (directory / choice.skaffold_file).resolve()
         config = load_config(file, directory, selection.profiles, selection.modules, selection.images, sources)
         pipeline = pipeline_of(config, find_artifacts(config, selection.images, directory))
         return _with_artifacts(pipeline, *_render(pipeline, release, namespace, sources, run_hooks), directory)
-    project = None
-    if choice.compose_files or has_default_compose_file(directory):
-        project = _load_project(choice, selection, directory, sources)
-    elif selection.profiles:
+    compose_files = ComposeFiles(choice, selection, directory, sources)
+    if choice.is_compose:
+        return _convert(compose_files.load(), sources)
+    project = compose_files.load_builds()
+    if selection.profiles and not project:
         fail(f"--profile needs a compose.yaml or a skaffold.yaml, and {directory} has none")
-    if project and choice.is_compose:
-        if selection.images:
-            fail("--image is for manifests: specify them with -f or -k")
-        return _convert(project, sources)
     documents, releases = read_documents(choice.manifests, release, sources)
-    if not selection.files and not _images(documents) and (others := _alternatives(directory, choice.manifests)):
+    if not selection.files and not images_of(documents) and (others := _alternatives(directory, choice.manifests)):
         warn(f"there is no workload in {', '.join(map(relpath, choice.manifests))}.{others}")
-    return replace(_with_builds(documents, project, selection.images, directory), releases=releases)
+    application = replace(_with_builds(documents, project, selection.images, directory), releases=releases)
+    _check_placeholders(application, selection, directory)
+    return application
 
 
-def load_compose_project(selection: Selection, directory: Path, sources: set[Path]) -> Project | None:
-    """The Compose project, if it is itself the application. Raises CtlError."""
+def load_compose_project(selection: Selection, directory: Path, sources: set[Path], name: str = "") -> Project | None:
+    """The Compose project, if it is itself the application. ``name`` replaces its own. Raises CtlError."""
     choice = choose_files(selection, directory, sources)
-    return _load_project(choice, selection, directory, sources) if choice.is_compose and not selection.images else None
+    return ComposeFiles(choice, selection, directory, sources, name).load() if choice.is_compose else None
 
 
 def assign_namespaces(documents: Sequence[Document], default: str, required: str | None) -> None:
@@ -124,31 +150,10 @@ def assign_namespaces(documents: Sequence[Document], default: str, required: str
             metadata["namespace"] = declared or default
 
 
-def _load_project(choice: Choice, selection: Selection, directory: Path, sources: set[Path]) -> Project:
-    """Many projects expect a copy of their example .env file, so a problem comes with that remedy."""
-    warnings: list[str] = []
-    try:
-        options = Options(choice.compose_files, profiles=selection.profiles)
-        project = load(options, directory, os.environ, warnings.append, (), sources)
-    except CtlError as err:
-        fail("\n".join([str(err), *_env_file_remedies(sources)]))
-    finally:
-        for text in warnings:
-            warn(text)
-    for text in _env_file_remedies(sources) if warnings or not project.services else ():
-        warn(text)
-    return project
-
-
-def _env_file_remedies(sources: set[Path]) -> list[str]:
-    remedies = []
-    for path in sorted(path for path in sources if "env" in path.name and not path.exists()):
-        names = (name for name in ENV_TEMPLATES if ".env" in name or path.name == ".env")  # env.example is for .env
-        templates = (path.with_name(name.replace(".env", path.name)) for name in names)
-        if template := next(filter(Path.is_file, templates), None):
-            command = shlex.join(["cp", relpath(template), relpath(path)])
-            remedies.append(f"{relpath(path)} is missing. To create it from the project's example, run: {command}")
-    return remedies
+def _ask_for_named_files(error: str, sources: set[Path]) -> list[Question]:
+    """The questions for the missing files that an error names, if the project has examples of them."""
+    named = sorted(path for path in sources if f"{path.name}:" in error and not os.path.lexists(path))
+    return [ask_to_create(path) for path in named if find_example(path)]
 
 
 def _alternatives(directory: Path, chosen: Sequence[str]) -> str:
@@ -164,23 +169,24 @@ def _render(
     for text in config.findings.warnings:
         warn(text)
     if run_hooks:
-        run_hooks(pipeline, "before render")
+        run_hooks(pipeline, "before render", ())
     releases = find_releases(config, images, base, namespace)
     if base.name or (base.flags and not releases):
         fail("a Skaffold configuration names its Helm releases: omit --release, and --values and --set if it has none")
     try:
-        documents = read_objects(config, namespace, sources)
+        modules = read_modules(config, namespace, sources)
+        documents = merge_modules(modules)
         rendered, releases = read_releases(releases, sources)
         if not documents and not rendered and not config.profiles and (found := find_manifests(Path.cwd(), sources)):
             warn(f"{config.modules[-1].file} lists no manifests, so {', '.join(map(relpath, found))} is deployed")
             documents, releases = read_documents(found, base, sources)
         if not documents and not rendered:
             profiles = (name for name, is_active in config.profiles.items() if not is_active)
-            commands = format_commands([shlex.join(["ctl", "dev", "--profile", name]) for name in profiles])
-            others = (
-                f" Or choose a profile:{commands}" if commands else _alternatives(Path.cwd(), [config.modules[-1].file])
-            )
-            fail(f"{config.modules[-1].file} deploys nothing: list your manifests in it.{others}")
+            file, options = config.modules[-1].file, [option_for(("--profile", name)) for name in profiles]
+            problem = f"{file} deploys nothing: list your manifests in it."
+            if options:
+                require_choice(f"{problem} Or choose a profile:", options, f"Which profile of {file} should run?")
+            fail(problem + _alternatives(Path.cwd(), [file]))
     except CtlError as err:
         # A dry run skips the hooks, which may generate the very files that are missing.
         if run_hooks or not pipeline.hooks_of("before render"):
@@ -188,7 +194,7 @@ def _render(
         warn(f"the objects are not known without the hooks before render: {err}")
         return [], []
     if run_hooks:
-        run_hooks(pipeline, "after render")
+        run_hooks(pipeline, "after render", add_rendered_releases(config, modules, releases, rendered))
     return documents + rendered, releases
 
 
@@ -197,14 +203,15 @@ def _with_artifacts(
 ) -> Application:
     """An artifact provides the images of its repository, whatever their tag, unless they are pinned by a digest."""
     artifacts, config = pipeline.artifacts, pipeline.config
-    builders = {repository_of(artifact.image): name for name, artifact in artifacts.items()}
+    builders = builders_of(artifacts)
     by_image = {
         image: [name]
-        for image in _images(documents)
+        for image in images_of(documents)
         if "@" not in image and (name := builders.get(repository_of(image)))
     }
     model = model_of_artifacts(artifacts, config)
-    if artifacts and _images(documents) and not by_image:
+    is_named = any(repository_of(image) in builders for image in named_images(documents))
+    if artifacts and images_of(documents) and not by_image and not is_named:
         names = ", ".join(artifact.data["image"] for artifact in artifacts.values())
         warn(f"no container runs an image that is built ({names}): use the same names in the manifests or values")
     project = Project(object_name(directory.name), directory, [], config.environment, model, {})
@@ -214,8 +221,7 @@ def _with_artifacts(
 
 def _convert(project: Project, sources: set[Path]) -> Application:
     if not project.services:
-        profiles = sorted({name for service in project.inactive.values() for name in service.get("profiles", ())})
-        fail(f"no service selected: activate a profile with --profile: {', '.join(profiles) or 'there is none'}")
+        fail("no service selected: the Compose file has none")
     for service in project.services.values():  # these files become ConfigMaps and Secrets
         mounted = [Path(mount.get("source", "")) for mount in service.get("volumes", ()) if mount.get("read_only")]
         sources.update(path for path in mounted if path.is_file() and path.is_relative_to(project.directory))
@@ -234,24 +240,30 @@ def _with_builds(
     documents: list[Document], project: Project | None, flags: Sequence[str], directory: Path
 ) -> Application:
     """Find the source of each image: in ``--image``, else in the Compose project, else in a Dockerfile."""
-    images, is_own = _images(documents), defined_by(documents)
-    contexts = sources_of_flags(flags, [*images], directory)
+    images, is_own = images_of(documents), defined_by(documents)
+    named = [image for image in named_images(documents) if image not in images]
+    contexts = sources_of_flags(flags, [*images, *named], directory)
     services: dict[str, Service] = {}
     by_image: dict[str, list[str]] = {}
     if project:
-        for image in images:
+        for image in (*images, *named):
             if image not in contexts and (names := _services_with_image(project, image)):
                 by_image[image] = names
                 services |= {name: project.services[name] for name in names}
         _add_bases(project, services)
     if not flags and not any("build" in service for service in services.values()):
-        candidates = _images([item for item in documents if not is_own(item) and not is_auxiliary(item)]) or images
+        candidates = images_of([item for item in documents if not is_own(item) and not is_auxiliary(item)]) or images
         contexts = guess_sources({image: images[image] for image in candidates if image not in by_image}, directory)
+        contexts |= match_by_name([image for image in named if image not in by_image], directory, contexts)
+    # Another tag of a built image needs no second build, since a reference gets that of its repository.
+    in_containers = {repository_of(image) for image in (*contexts, *by_image) if image in images}
+    contexts = {key: item for key, item in contexts.items() if key in images or repository_of(key) not in in_containers}
     for image, source in contexts.items():
-        name = object_name(base_name(image))
+        name = object_name(source.context.name if is_placeholder(image) else base_name(image))
         name += f"-{len(services)}" if name in services else ""
         dockerfile = relpath(source.dockerfile, source.context)
-        services[name] = {"image": dev_name(image), "build": {"context": str(source.context), "dockerfile": dockerfile}}
+        built = dev_name(name if is_placeholder(image) else image)
+        services[name] = {"image": built, "build": {"context": str(source.context), "dockerfile": dockerfile}}
         by_image[image] = [name]
     builders = {full_name(image): names[0] for image, names in by_image.items() if "build" in services[names[0]]}
     for (name,) in (by_image[image] for image in contexts):  # a Dockerfile names its base as the manifests do
@@ -268,6 +280,29 @@ def _with_builds(
     return Application(project, documents, False, by_image, build_reasons=reasons)
 
 
+def _check_placeholders(application: Application, selection: Selection, directory: Path) -> None:
+    """Warn about each placeholder that a build replaces. Raises UnansweredError for the others, which cannot run."""
+    questions: list[Question] = []
+    needed = [item for item in application.documents if not is_auxiliary(item) and not selection.services]
+    for image in filter(is_placeholder, images_of(application.documents)):
+        keys = keys_of_placeholder(image, application.releases)
+        remedy = "specify " + " ".join(f"--set {key}=NAME" for key in keys) if keys else "write it in the manifest"
+        if names := application.services_by_image.get(image):
+            built = application.project.image_of(names[0])
+            warn(f"the image {image} is a placeholder, so the build {built} runs in its place. To name it, {remedy}")
+        elif image in images_of(needed):
+            problem = f"the image {image} is a placeholder. To give it a name, {remedy}"
+            options = [option_for(image_flag(image, path, directory)) for path in find_dockerfiles(directory)]
+            if keys:
+                prompt = f"The chart's image {image} is a placeholder. The value of"
+                questions += [EnterSetting(problem, f"{prompt} {key}", key, "") for key in keys]
+            else:
+                problem += f". To build it, run:{format_commands([item.label for item in options])}" if options else ""
+                questions.append(Choose(problem, f"The image {image} is a placeholder. What builds it?", options))
+    if questions:
+        raise UnansweredError(questions)
+
+
 def _add_bases(project: Project, services: dict[str, Service]) -> None:
     """Add the services whose images the builds of ``services`` use, so that they are watched too."""
     names, known = [name for name in services if "build" in services[name]], project.services | project.inactive
@@ -278,7 +313,7 @@ def _add_bases(project: Project, services: dict[str, Service]) -> None:
                 names.append(base)
 
 
-def _images(documents: Sequence[Document]) -> dict[str, list[str]]:
+def images_of(documents: Sequence[Document]) -> dict[str, list[str]]:
     """The images in alphabetical order, each with the names of the workloads that run it."""
     images: dict[str, list[str]] = {}
     for document in documents:

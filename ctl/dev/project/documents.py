@@ -1,8 +1,10 @@
 """Reads and labels the documents of Kubernetes objects. Pure."""
 
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from typing import Any, NamedTuple
 
+from knarr.control.api.codec import DecodeError, from_json
 from knarr.control.api.serialization.documents import Document
 
 PROJECT = "knarr.dev/project"
@@ -61,3 +63,21 @@ def add_metadata(document: Document, section: str, key: str, value: str) -> None
     """Add a label or an annotation. The old mappings stay as they are, because a selector may be one of them."""
     metadata = document.get("metadata") or {}
     document["metadata"] = {**metadata, section: {**(metadata.get(section) or {}), key: value}}
+
+
+def accepts_metadata(document: Document) -> bool:
+    """Whether an object's template may have labels and annotations. The schemas of many custom kinds omit them."""
+    if "." not in document["apiVersion"] or not (template := template_of(trial := deepcopy(document))):
+        return True
+    for section in ("labels", "annotations"):
+        add_metadata(template, section, PROJECT, "")
+    try:
+        from_json(trial)
+    except DecodeError:
+        return False
+    return True
+
+
+def is_followed(workload: Document) -> bool:
+    """Whether the pods of a workload can get synced files. Those of a CronJob exist too briefly."""
+    return workload["kind"] != "CronJob" and accepts_metadata(workload)

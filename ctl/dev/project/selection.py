@@ -30,7 +30,7 @@ def select_services(application: Application, names: Collection[str]) -> Applica
         for item in application.documents
         if item not in dropped and (selects(item, kept) or not selects(item, dropped))
     ]
-    unused = providers(application, dropped) - providers(application, kept)
+    unused = providers(application, dropped) - providers(application, documents)
     services = {name: service for name, service in project.services.items() if name not in unused}
     inactive = project.inactive | {name: project.services[name] for name in unused}
     project = replace(project, model={**project.model, "services": services}, inactive=inactive)
@@ -49,10 +49,13 @@ def require_known(names: Collection[str], documents: Sequence[Document]) -> None
         fail(f"there is no service {unknown[0]}: the application has {', '.join(known) or 'none'}")
 
 
-def providers(application: Application, workloads: Sequence[Document]) -> set[str]:
-    """The services that provide the images of the workloads."""
-    containers = (item for workload in workloads for item in containers_of(template_of(workload) or {}))
-    return {*filter(None, (application.service_of(item) for item in containers if {"name", "image"} <= item.keys()))}
+def providers(application: Application, documents: Sequence[Document]) -> set[str]:
+    """The services that provide the images of these objects, in their containers or elsewhere."""
+    containers = (item for template in filter(None, map(template_of, documents)) for item in containers_of(template))
+    services = {application.service_of(item) for item in containers if {"name", "image"} <= item.keys()}
+    for document in documents:
+        services.update(application.references.get((document["kind"], document["metadata"].get("name", "")), ()))
+    return {*filter(None, services)}
 
 
 def selects(document: Document, workloads: Sequence[Document]) -> bool:

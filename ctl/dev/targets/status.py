@@ -60,6 +60,8 @@ class ServiceStatus:
     workload: Key | None = None
     containers: Sequence[Mapping[str, str]] = ()
     """On the engine: the ``id`` and ``name`` of each."""
+    caveat: str = ""
+    """What its readiness does not prove. It follows "is ready" in the printed line."""
     announced: State | None = None
     """The settled state that has been printed, unless the service has left it since."""
     reported: frozenset[str] = frozenset()
@@ -86,14 +88,15 @@ class ServiceStatus:
         """Record that it waits for something else, which is not a problem."""
         self.state, self.error = State.STARTING, reason
 
-    def settle(self, state: State) -> None:
+    def settle(self, state: State, caveat: str = "") -> None:
         """Record that it is ready, or has completed."""
-        self.state, self.error, self.reported = state, "", frozenset()
+        self.state, self.caveat = state, caveat
+        self.error, self.reported = "", frozenset()
 
     def unsettle(self) -> None:
         """Record that it is not ready, for no known reason."""
         if self.is_settled:
-            self.state = State.STARTING
+            self.state, self.announced = State.STARTING, None
 
     def fail(self, problem: str, identity: str = "") -> bool:
         """Record a problem, and return whether it is new. ``identity`` replaces it in that comparison."""
@@ -108,7 +111,7 @@ class ServiceStatus:
         if not self.is_settled or self.announced is self.state:
             return ""
         self.announced = self.state
-        return "is ready" if self.state is State.READY else "has completed"
+        return f"is ready{self.caveat}" if self.state is State.READY else "has completed"
 
 
 def with_builds(

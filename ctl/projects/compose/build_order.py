@@ -23,6 +23,8 @@ def full_name(image: str) -> str:
 def base_images(service: Service) -> list[str]:
     """The images that a service's Dockerfile names. Empty if it is remote or invalid: the build reports errors."""
     build = service["build"]
+    if "program" in build:
+        return []
     with suppress(BuildError, OSError):
         if "dockerfile_inline" in build:
             content = build["dockerfile_inline"].encode()

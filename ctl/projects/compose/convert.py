@@ -24,7 +24,7 @@ from knarr.ctl.projects.compose.model import (
     Mount,
     Service,
 )
-from knarr.ctl.projects.compose.project import RESOURCES, Project, may_be_one_shot, replicas_of, restart_policy_of
+from knarr.ctl.projects.compose.project import RESOURCES, Project, is_declared_one_shot, replicas_of
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.compose.security import network_policy, security_context
 from knarr.ctl.projects.compose.supported_keys import CONVERT
@@ -103,7 +103,7 @@ class Conversion:
     def _add_service(self, name: str, service: Service) -> None:
         """Add the objects of a Compose service."""
         omitted = self._unsupported("services", service)
-        if _is_declared_one_shot(service):
+        if is_declared_one_shot(service):
             omitted = [key for key in omitted if not key.startswith(("restart", "deploy.restart_policy"))]
             self._note_unless_local(
                 f"{name}: it becomes a Job because of its restart policy, and is retried if it fails"
@@ -186,7 +186,7 @@ class Conversion:
         labels = service.get("labels", {}) | service.get("annotations", {})
         annotations = self._filter_valid(name, "label", labels, lambda key: re.fullmatch(_ANNOTATION_KEY, key.lower()))
         template = {"metadata": _non_empty(labels=selector, annotations=annotations), "spec": pod}
-        if self._project.is_job(name) or _is_declared_one_shot(service):
+        if self._project.is_task(name):
             pod["restartPolicy"] = "OnFailure"
             if replicas_of(service) != 1:
                 self._note_omitted(name, "the number of replicas, because it becomes a Job")
@@ -387,11 +387,6 @@ def claim_spec() -> Document:
 def has_probe(service: Service) -> bool:
     """Whether the pods of a service get a readiness probe."""
     return bool(_probe(service.get("healthcheck", {})))
-
-
-def _is_declared_one_shot(service: Service) -> bool:
-    """Only an explicit "no" counts, because most servers have no restart policy either."""
-    return may_be_one_shot(service) and restart_policy_of(service)[0] == "no"
 
 
 def _volume_seeders(container: Document, volumes: list[Document]) -> list[Document]:

@@ -89,6 +89,8 @@ class Build(TypedDict, total=False):
     context: Required[str]
     dockerfile: str
     dockerfile_inline: str
+    program: str
+    """Not a key of Compose files: the program, such as ko, with which the edit loop's extension builds the image."""
     additional_contexts: dict[str, str]
     args: Variables
     labels: Labels

@@ -65,6 +65,10 @@ class Project:
         dependencies = (service.get("depends_on", {}).get(name) for service in self.services.values())
         return any(use and use["condition"] == "service_completed_successfully" for use in dependencies)
 
+    def is_task(self, name: str) -> bool:
+        """Whether a service is meant to exit."""
+        return self.is_job(name) or is_declared_one_shot(self.services[name])
+
     def restarted_with(self, names: Collection[str]) -> list[str]:
         """The services that depend on one of ``names`` with ``restart: true``."""
         dependencies = {name: service.get("depends_on", {}) for name, service in self.services.items()}
@@ -148,6 +152,11 @@ def may_be_one_shot(service: Service) -> bool:
     has_check = (health.get("test") or ["NONE"])[0] != "NONE" and not health.get("disable")
     is_server = service.get("ports") or service.get("expose") or has_check
     return not is_server and replicas_of(service) == 1 and restart_policy_of(service)[0] in ("", "no", "on-failure")
+
+
+def is_declared_one_shot(service: Service) -> bool:
+    """Only an explicit "no" counts, because most servers have no restart policy either."""
+    return may_be_one_shot(service) and restart_policy_of(service)[0] == "no"
 
 
 def apply_defaults(model: Data, name: str) -> Model:

@@ -10,11 +10,13 @@ A running service can be queued as well, since its build may have missed a chang
 changes no state here but its own ``_Job``.
 """
 
+import tempfile
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 from knarr.containers.image_names import repository_of
 from knarr.ctl.client.context import Context
@@ -179,11 +181,20 @@ class Builder:
                 self._images.record_build(image)
             output = LineWriter(lambda text: self._log(job, text))
             with redirect_thread_stdout(output), extension.building(job.name, image):
-                build(self._context, self._with_own_images(job.project, job.name), [job.name])
+                if "program" in (job.project.services | job.project.inactive)[job.name]["build"]:
+                    self._build_with_program(job.name, image, extension)
+                else:
+                    build(self._context, self._with_own_images(job.project, job.name), [job.name])
         except Exception as err:  # the loop's thread reports it
             job.error = err
         job.is_done = True
         self._on_done()
+
+    def _build_with_program(self, name: str, image: str, extension: Extension) -> None:
+        with tempfile.TemporaryDirectory(prefix="knarr-build-") as scratch:
+            archive, draft = Path(scratch, "image.tar"), draft_name(image, self._owner)
+            extension.run_program(name, draft, archive)
+            self._images.load(archive, draft, image)
 
     def _log(self, job: _Job, text: str) -> None:
         for line in text.split("\n"):

@@ -2,7 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
 
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.watch.files import Change
 
 
@@ -16,6 +18,10 @@ class Extension:
     def building(self, name: str, image: str) -> AbstractContextManager[object]:
         """Wrap the build of a service's image. It runs in the build's thread, where ``sys.stdout`` is the build log."""
         return nullcontext()
+
+    def run_program(self, name: str, image: str, archive: Path) -> None:
+        """Build a service whose build names a ``program``, as ``image`` in ``archive``. It runs within ``building``."""
+        raise CtlError(f"{name} cannot be built without its program")
 
     def syncing(self, name: str, changes: Sequence[Change]) -> AbstractContextManager[object]:
         """Wrap a sync to a service's containers."""

@@ -12,10 +12,12 @@ import socket
 import threading
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from knarr.containers.image_names import familiar, split_name
-from knarr.containers.image_replication import is_knarr_runtime, replicate_images
+from knarr.containers.image_replication import CHUNK_BYTES, is_knarr_runtime, replicate_images
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.images.client import images_at, pb
 from knarr.ctl.lib.errors import CtlError, RpcErrorTranslator, fail
@@ -70,6 +72,16 @@ class Images:
             return None
         user = (json.loads(response.config).get("config") or {}).get("User") or ""
         return Image(response.image.id, user, name, not response.image.repo_digests)
+
+    def load(self, archive: Path, draft: str, name: str) -> None:
+        """Load an archive with the image ``draft`` into all nodes, and add ``name`` to it. Raises CtlError, OSError."""
+        with archive.open("rb") as file:
+            chunks = (pb.Chunk(data=data) for data in iter(partial(file.read, CHUNK_BYTES), b""))
+            _call(self._endpoint, lambda stub: stub.Load, chunks)
+        _call(self._endpoint, lambda stub: stub.Tag, pb.TagRequest(source=draft, target=name))
+        if neighbors := self._context.neighbors():
+            with RpcErrorTranslator(self._endpoint):
+                run_blocking(replicate_images(self._endpoint, neighbors, [draft, name]))
 
     def pin(self, draft: str) -> Image:
         """Replace a ``draft_name`` by the name of the image's content, on all nodes. Raises CtlError, OSError."""

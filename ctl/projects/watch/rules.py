@@ -127,7 +127,8 @@ def _service_rules(name: str, service: Service, warn: Callable[[str], object]) -
         m["target"]: Path(m["source"]) for m in service.get("volumes", ()) if m["type"] == "bind" and "source" in m
     }
     declared = service.get("develop", {}).get("watch")
-    if "build" in service and Path(service["build"]["context"]).is_absolute():  # not a URL
+    has_dockerfile = "build" in service and "program" not in service["build"]
+    if has_dockerfile and Path(service["build"]["context"]).is_absolute():  # not a URL
         build = service["build"]
         context = Path(build["context"]).resolve()
         dockerfile = find_dockerfile(context, str(context / build.get("dockerfile", "Dockerfile")))

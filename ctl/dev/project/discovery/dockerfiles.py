@@ -1,7 +1,6 @@
 """Matches the images of manifests with the Dockerfiles of a project, and finds their build contexts."""
 
 import re
-import shlex
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from glob import glob
@@ -9,8 +8,9 @@ from os.path import relpath
 from pathlib import Path
 from typing import NamedTuple
 
-from knarr.ctl.dev.project.discovery.candidates import format_commands
+from knarr.ctl.dev.project.discovery.candidates import format_commands, require_choice
 from knarr.ctl.dev.project.discovery.files import project_files, words_of
+from knarr.ctl.dev.project.questions import Flag, format_command, option_for
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.build.inputs import read_inputs
@@ -47,6 +47,16 @@ def base_name(image: str) -> str:
     return repository(image).rpartition("/")[2]
 
 
+def is_public(image: str) -> bool:
+    """Whether an image has a well-known name, such as postgres."""
+    return bool(_PUBLIC.fullmatch(base_name(image)))
+
+
+def image_flag(image: str, dockerfile: Path, root: Path) -> Flag:
+    """The flag that builds an image from a Dockerfile."""
+    return "--image", f"{repository(image) or image}={relpath(dockerfile, root)}"
+
+
 def dev_name(image: str) -> str:
     """The name for a build of an image. Manifests may name one from a registry, which the build must not replace."""
     name = image.partition("@")[0]
@@ -78,14 +88,22 @@ def guess_sources(images: Mapping[str, Collection[str]], root: Path) -> dict[str
     main = find_dockerfile(root, None)
     if not found and main.is_file() and len({*map(repository, images)}) == 1:
         return dict.fromkeys(images, ImageSource(root, main, "it is the only image of the manifests"))
-    dockerfiles = [path for path in _find_dockerfiles(root) if all(path != used for used, _ in found.values())]
+    dockerfiles = [path for path in find_dockerfiles(root) if all(path != used for used, _ in found.values())]
     found |= _match_names({image: images[image] for image in images if image not in found}, dockerfiles, root)
     found = found or _match_only_dockerfile([*images], [main] if main.is_file() else dockerfiles, root)
     return {image: ImageSource(_context_of(path, root), path, reason) for image, (path, reason) in found.items()}
 
 
-def _find_dockerfiles(root: Path) -> list[Path]:
-    """Of Dockerfile and Dockerfile.dev in one directory, only the first is returned."""
+def match_by_name(images: Sequence[str], root: Path, known: Mapping[str, ImageSource]) -> dict[str, ImageSource]:
+    """Those of ``images`` that are named after a Dockerfile which none of the ``known`` images uses."""
+    used = {source.dockerfile for source in known.values()}
+    dockerfiles = [path for path in find_dockerfiles(root) if path not in used] if images else []
+    found = _match_names(dict.fromkeys(images, ()), dockerfiles, root)
+    return {image: ImageSource(_context_of(path, root), path, reason) for image, (path, reason) in found.items()}
+
+
+def find_dockerfiles(root: Path) -> list[Path]:
+    """The project's Dockerfiles. Of Dockerfile and Dockerfile.dev in one directory, only the first is returned."""
     paths = [path for path in project_files(root) if _DOCKERFILE.fullmatch(path.name)]
     paths = [path for path in paths if not any(map(_UNRELATED.fullmatch, path.relative_to(root).parts[:1]))]
     # The last entry for a directory wins, so the preferred variant must come last.
@@ -164,15 +182,19 @@ def _single(image: str, paths: Sequence[Path], root: Path) -> Path | None:
 
 
 def _match_only_dockerfile(images: Sequence[str], paths: Sequence[Path], root: Path) -> dict[str, tuple[Path, str]]:
-    own = [image for image in images if not _PUBLIC.fullmatch(base_name(image))]
+    own = [image for image in images if not is_public(image)]
     if len(paths) == 1 and len({*map(repository, own)}) == 1:
         is_main = _name_of(paths[0]) in (root.name, "app") or _letters(base_name(own[0])) == _letters(root.name)
         if (is_main or paths[0].parent == root) and _single(own[0], paths, root):
             return dict.fromkeys(own, (paths[0], "it is the only image that is not a well-known public one"))
-    commands = format_commands([*dict.fromkeys(_command(image, path, root) for image in own for path in paths)])
-    if find_dockerfile(root, None).is_file():
-        names = ", ".join(images) or "there is none"
-        fail(f"which image does the Dockerfile build? Specify one with --image: {names}{commands}")
+    if (main := find_dockerfile(root, None)).is_file():
+        problem = (
+            f"which image does the Dockerfile build? Specify one with --image: {', '.join(images) or 'there is none'}"
+        )
+        flags = dict.fromkeys(image_flag(image, main, root) for image in own or images)
+        if flags:
+            require_choice(problem, [*map(option_for, flags)], "Which image does the Dockerfile build?")
+        fail(problem)
     if paths and own:
         warn(
             f"no image is built, because none of {', '.join(own)} is named after a Dockerfile. Specify "
@@ -184,7 +206,7 @@ def _match_only_dockerfile(images: Sequence[str], paths: Sequence[Path], root: P
 
 
 def _command(image: str, dockerfile: Path, root: Path) -> str:
-    return shlex.join(["ctl", "dev", "--image", f"{repository(image)}={relpath(dockerfile, root)}"])
+    return format_command([image_flag(image, dockerfile, root)])
 
 
 def _context_of(dockerfile: Path, root: Path) -> Path:

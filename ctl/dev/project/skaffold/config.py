@@ -3,7 +3,7 @@
 import os
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from os.path import relpath
@@ -17,6 +17,7 @@ from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.discovery.candidates import format_commands
 from knarr.ctl.dev.project.discovery.dockerfiles import base_name
 from knarr.ctl.dev.project.skaffold.profiles import active_profiles, apply_profile, is_for_local_clusters
+from knarr.ctl.dev.project.skaffold.programs import builder_of, find_problem
 from knarr.ctl.dev.project.skaffold.schema import BUILDERS, CONFIG, PROFILE, Findings, Scalar, UnsupportedError, check
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, fail
@@ -138,6 +139,17 @@ def _read_documents(file: Path) -> list[Document]:
     return [{key: value for key, value in item.items() if not str(key).startswith(".")} for item in documents]
 
 
+def _check_programs(module: Module) -> Iterator[str]:
+    """An error for each artifact whose builder cannot run on this host."""
+    for index, artifact in enumerate(module.section("build").get("artifacts", ())):
+        builder, context = builder_of(artifact), module.directory / artifact.get("context", "")
+        if builder and (problem := find_problem(artifact, context)):
+            yield (
+                f"{module.file}: build.artifacts[{index}].{builder} is not supported: {problem}. "
+                f"Fix that, or build it from a Dockerfile with --image {artifact['image']}=DIR"
+            )
+
+
 @dataclass
 class _Reader:
     """Adds modules to ``config``. ``overridden`` are the images whose builders do not matter."""
@@ -210,7 +222,8 @@ class _Reader:
                 self._read_dependency(item, file, directory, active, is_used)
         if is_used:
             data = check(document, CONFIG, where, self.config.findings)
-            self.config.modules.append(Module(relpath(file), directory, data))
+            self.config.modules.append(module := Module(relpath(file), directory, data))
+            self.config.findings.errors += _check_programs(module)
 
     def _read_dependency(self, item: Document, file: Path, directory: Path, active: set[str], is_used: bool) -> None:
         if "://" in item.get("path", ""):

@@ -15,9 +15,9 @@ from pathlib import Path
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import Release, is_chart
 from knarr.ctl.client.objects.manifests import Kustomization, read_manifests
-from knarr.ctl.dev.project.discovery.dockerfiles import dev_name
 from knarr.ctl.dev.project.discovery.files import is_other_configuration
-from knarr.ctl.dev.project.documents import key_of
+from knarr.ctl.dev.project.documents import chart_of, key_of
+from knarr.ctl.dev.project.skaffold.artifacts import image_of_artifact
 from knarr.ctl.dev.project.skaffold.config import Config, Module
 from knarr.ctl.dev.project.skaffold.schema import Scalar
 from knarr.ctl.lib.console.text_files import SUFFIXES
@@ -28,18 +28,36 @@ from knarr.ctl.projects.progress import warn
 DEFAULT_MANIFESTS = "k8s/*.yaml"
 
 
-def read_objects(config: Config, namespace: str | None, sources: set[Path]) -> list[Document]:
-    """The objects that are not of a chart. ``namespace`` is that of ``-n``. Raises CtlError."""
-    objects = {}
-    for module in config.modules:
-        files = [*_raw_files(module, sources), *_kustomizations(module, config)]
-        deployer = module.section("deploy", "kustomize") | module.section("deploy", "kubectl")
-        default = "" if namespace else config.expand(deployer.get("defaultNamespace", ""))
-        for manifest in read_manifests(files, sources=sources) if files else ():
-            document = manifest.document
-            document["metadata"] = ({"namespace": default} if default else {}) | (document.get("metadata") or {})
-            objects[document["apiVersion"], key_of(document)] = document  # modules often share a base
-    return [*objects.values()]
+def read_modules(config: Config, namespace: str | None, sources: set[Path]) -> list[list[Document]]:
+    """The objects of each module that are not of a chart. ``namespace`` is that of ``-n``. Raises CtlError."""
+    return [_read_objects(module, config, namespace, sources) for module in config.modules]
+
+
+def merge_modules(modules: Sequence[Sequence[Document]]) -> list[Document]:
+    """Each object once, because modules often share a base."""
+    return [*{(item["apiVersion"], key_of(item)): item for objects in modules for item in objects}.values()]
+
+
+def add_rendered_releases(
+    config: Config, modules: Sequence[list[Document]], releases: Sequence[Release], rendered: Sequence[Document]
+) -> list[list[Document]]:
+    """Each module's objects, with those of its releases under ``manifests``. Skaffold renders no others."""
+    result = []
+    for module, objects in zip(config.modules, modules, strict=True):
+        names = {config.expand(item["name"]) for item in module.section("manifests", "helm").get("releases", ())}
+        numbers = {str(number) for number, release in enumerate(releases, 1) if release.name in names}
+        result.append(objects + [item for item in rendered if chart_of(item) in numbers])
+    return result
+
+
+def _read_objects(module: Module, config: Config, namespace: str | None, sources: set[Path]) -> list[Document]:
+    files = [*_raw_files(module, sources), *_kustomizations(module, config)]
+    deployer = module.section("deploy", "kustomize") | module.section("deploy", "kubectl")
+    default = "" if namespace else config.expand(deployer.get("defaultNamespace", ""))
+    documents = [manifest.document for manifest in read_manifests(files, sources=sources)] if files else []
+    for document in documents:
+        document["metadata"] = ({"namespace": default} if default else {}) | (document.get("metadata") or {})
+    return documents
 
 
 def _raw_files(module: Module, sources: set[Path]) -> Iterator[str]:
@@ -94,6 +112,7 @@ def find_releases(config: Config, images: Sequence[str], base: Release, namespac
                     chart=_chart_of(item, module, config),
                     repo=config.expand(item.get("repo", "")),
                     version=config.expand(item.get("version", "")),
+                    updates_dependencies=not item.get("skipBuildDependencies"),
                 )
                 releases[release.namespace, release.name] = release
                 dependencies[release.name] = [*map(config.expand, item.get("dependsOn", ()))]
@@ -125,7 +144,7 @@ def _value_flags(item: Document, module: Module, config: Config, images: Sequenc
     for key, value in _flatten(item.get("overrides", {}), escapes=True):
         yield f"--set-json={key}={json.dumps(_typed(value), default=str)}"
     for key, image in _flatten(item.get("values", {}) | item.get("artifactOverrides", {})):
-        for suffix, text in _image_values(dev_name(str(image)), item.get("imageStrategy", {})).items():
+        for suffix, text in _image_values(image_of_artifact(str(image)), item.get("imageStrategy", {})).items():
             yield f"--set-string={key}{suffix}={text}"
     for key, value in _flatten(item.get("setValues", {})):
         yield f"--set={key}={value}" if isinstance(value, str) else f"--set-json={key}={json.dumps(value, default=str)}"
@@ -177,7 +196,7 @@ def _image_variables(images: Sequence[str]) -> dict[str, str]:
     """Each variable has the image's name as a suffix, and also its number unless it is the first."""
     variables: dict[str, str] = {}
     for number, name in enumerate(images, 1):
-        registry, path, tag = _split_image(image := dev_name(name))
+        registry, path, tag = _split_image(image := image_of_artifact(name))
         values = {
             "IMAGE_NAME": name,
             "IMAGE_REPO": image.removesuffix(f":{tag}"),

@@ -1,4 +1,4 @@
-"""What a Skaffold configuration does besides building and deploying: its hooks and port forwards. Pure."""
+"""What a Skaffold configuration runs on the host: its hooks, programs and port forwards."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -6,8 +6,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.dev.project.skaffold.artifacts import Artifact
+from knarr.ctl.dev.project.skaffold.artifacts import Artifact, image_variables, required_images
 from knarr.ctl.dev.project.skaffold.config import Config, Module
+from knarr.ctl.dev.project.skaffold.programs import Command, jib_command, ko_command
 from knarr.ctl.lib.errors import fail
 
 FORWARDED_KINDS = (
@@ -32,6 +33,8 @@ class Hook(NamedTuple):
     """None if it runs in containers."""
     pod_pattern: str = "*"
     container_pattern: str = "*"
+    module: int = 0
+    """The position of its module in the configuration."""
 
 
 class Forward(NamedTuple):
@@ -62,27 +65,47 @@ def pipeline_of(config: Config, artifacts: dict[str, Artifact]) -> Pipeline:
     """Collect the hooks and port forwards. Raises CtlError."""
     hooks: list[Hook] = []
     for module in config.modules:
-        hooks += _hooks(module.section("manifests"), "render", "", module)
-        hooks += _hooks(module.section("build"), "build", "", module)
+        hooks += _hooks(module.section("manifests"), "render", "", module, config)
+        hooks += _hooks(module.section("build"), "build", "", module, config)
         for deployer in module.section("deploy").values():
-            hooks += _hooks(deployer, "deploy", "", module)
+            hooks += _hooks(deployer, "deploy", "", module, config)
     for name, artifact in artifacts.items():
-        hooks += _hooks(artifact.data, "build", name, artifact.module)
-        hooks += _hooks(artifact.data.get("sync", {}), "sync", name, artifact.module)
+        hooks += _hooks(artifact.data, "build", name, artifact.module, config)
+        hooks += _hooks(artifact.data.get("sync", {}), "sync", name, artifact.module, config)
     forwards = (
         _forward(item, module, config) for module in config.modules for item in module.data.get("portForward", ())
     )
     return Pipeline(config, artifacts, hooks, [*dict.fromkeys(forwards)])
 
 
-def _hooks(section: Document, step: str, service: str, module: Module) -> Iterator[Hook]:
+def command_of(pipeline: Pipeline, name: str, image: str, archive: Path) -> Command:
+    """The command that builds a Jib or ko artifact as ``image`` into ``archive``. Raises CtlError."""
+    artifact = pipeline.artifacts[name]
+    context = artifact.source.context
+    if artifact.builder != "ko":
+        return jib_command(artifact.data, context, image, archive, required_images(name, pipeline.artifacts))
+
+    def expand(template: str | None) -> str:
+        return pipeline.config.expand((template or "").replace("{{.Env.", "{{."), image_variables(artifact))
+
+    settings = dict(artifact.data["ko"])
+    settings |= {key: [*map(expand, settings.get(key, ()))] for key in ("env", "flags", "ldflags")}
+    settings["labels"] = {key: expand(value) for key, value in settings.get("labels", {}).items()}
+    return ko_command(artifact.data["image"], settings, context, image, archive)
+
+
+def _hooks(section: Document, step: str, service: str, module: Module, config: Config) -> Iterator[Hook]:
     for time, items in section.get("hooks", {}).items():
         for item in filter(None, items):
             hook = item.get("host") or item.get("container") or item
-            directory = None if "container" in item else module.directory / hook.get("dir", "")
+            # Without dir, it runs where the command was started, also in a required module.
+            directory = module.directory / hook["dir"] if hook.get("dir") else Path()
             if "linux" in (hook.get("os") or ["linux"]):
                 patterns = hook.get("podName") or "*", hook.get("containerName") or "*"
-                yield Hook(f"{time} {step}", service, tuple(hook["command"]), directory, *patterns)
+                place = None if "container" in item else directory
+                yield Hook(
+                    f"{time} {step}", service, tuple(hook["command"]), place, *patterns, config.modules.index(module)
+                )
 
 
 def _forward(item: Document, module: Module, config: Config) -> Forward:

@@ -52,6 +52,7 @@ _HOOKS = {"before": [_HOOK], "after": [_HOOK]}
 _BUILD_HOOKS = {"before": [_HOST_HOOK], "after": [_HOST_HOOK]}
 _SECRET = {REQUIRED: ["id"], "id": str, "src": str, "env": str, "dst": Ignored("set the target in RUN --mount")}
 _DOCKERFILE = {"dockerfile": str, "target": str, "buildArgs": _STRINGS}
+_JIB = {"project": str, "args": [str], "type": str, "fromImage": str}
 _ARTIFACT = {
     REQUIRED: ["image"],
     "image": str,
@@ -71,6 +72,16 @@ _ARTIFACT = {
     },
     "kaniko": {**_DOCKERFILE, ANY_KEY: Ignored("the Dockerfile is built without kaniko; use the keys of docker")},
     **dict.fromkeys(BUILDERS, _BUILDER),
+    "jib": _JIB,
+    "jibGradle": _JIB,
+    "jibMaven": {**_JIB, "module": str, "profile": str},
+    "ko": {
+        **dict.fromkeys(("fromImage", "dir", "main"), str),
+        **{key: [str] for key in ("env", "flags", "ldflags")},
+        "labels": _STRINGS,
+        "dependencies": {"paths": [str], "ignore": [str]},
+        "platforms": _LOCAL,
+    },
     "requires": [{REQUIRED: ["image"], "image": str, "alias": str}],
     "sync": {
         "manual": [{REQUIRED: ["src", "dest"], "src": str, "dest": str, "strip": str}],
@@ -87,7 +98,7 @@ _RELEASE = {
     **dict.fromkeys(("name", "chartPath", "remoteChart", "repo", "version", "namespace"), str),
     **dict.fromkeys(("setValues", "setValueTemplates", "artifactOverrides", "values", "overrides"), dict),
     "remote": bool,
-    "skipBuildDependencies": NoEffect("only missing dependencies are built"),
+    "skipBuildDependencies": bool,
     "setFiles": _STRINGS,
     "valuesFiles": [str],
     "dependsOn": [str],
@@ -145,7 +156,7 @@ PIPELINE = {
             **dict.fromkeys(("resourceType", "resourceName", "namespace", "port", "localPort", "address"), str),
         }
     ],
-    "resourceSelector": Ignored("images are replaced only in pod templates; elsewhere, write IMAGE:dev"),
+    "resourceSelector": Ignored("built images are inserted into objects of all kinds; --dry-run shows where"),
     "test": Ignored("run the tests with 'skaffold test'"),
     "verify": Ignored("run the tests with 'skaffold verify'"),
     "customActions": Ignored("run them with 'skaffold exec'"),

@@ -25,19 +25,20 @@ from knarr.ctl.projects.progress import report_progress, warn
 
 FIRST_RUN_S = 1.0
 """How long a container that offers no other evidence must run to count as ready."""
+UNCHECKED = " (nothing was checked: it has no healthcheck or published port)"
 _WORST_FIRST = (State.FAILED, State.STARTING, State.READY, State.COMPLETED)
 
 
-def state_of(container: Inspected) -> State:
-    """The state of a container that has been started. Pure."""
+def state_of(container: Inspected, is_task: bool = False, last_run_s: float = 0) -> State:
+    """The state of a container that has been started, and whose run before a crash took ``last_run_s``. Pure."""
     state, health, restarts = container.state, container.health, container.details["RestartCount"]
     # A container that publishes a port is a server, for which even the exit code 0 is a failure.
-    if state["Status"] == "exited" and not state["ExitCode"] and not container.published:
+    if state["Status"] == "exited" and not state["ExitCode"] and (is_task or not container.published):
         return State.COMPLETED
     if not container.is_running or health == "unhealthy":
         return State.FAILED
     # A crash-looping container runs for a moment after each restart, and must not be called ready then.
-    if health == "starting" or (restarts and container.uptime_s < STABLE_S):
+    if is_task or health == "starting" or (restarts and container.uptime_s < last_run_s + STABLE_S):
         return State.STARTING
     if not container.published or container.sockets is None:
         return State.READY if health or container.uptime_s >= FIRST_RUN_S else State.STARTING
@@ -74,12 +75,12 @@ class Reporter:
             return
         service.summary, service.next_check = summary, time.monotonic() + CHECK_S
         with suppress(DaemonError):  # a container was removed meanwhile
-            service.inspected = [why.inspect(self._client, container.id) for container in containers]
+            service.observe([why.inspect(self._client, container.id) for container in containers])
             self._update_state(service, replicas, is_outdated)
         self._announce_urls(service)
 
     def _update_state(self, service: EngineService, replicas: int, is_outdated: bool) -> None:
-        states = [*map(state_of, service.inspected)]
+        states = [state_of(item, service.is_task, service.last_run_s) for item in service.inspected]
         worst = min(states, key=_WORST_FIRST.index, default=State.COMPLETED)
         if replicas and not states:
             report_failure(service, "Its container was removed. Restart the service, or 'ctl dev'.")
@@ -88,7 +89,8 @@ class Reporter:
         elif worst is State.STARTING:
             service.unsettle()
         else:
-            service.settle(worst)
+            is_checked = any(container.health or container.published for container in service.inspected)
+            service.settle(worst, "" if is_checked else UNCHECKED)
             service.lacks_service = False
             if states and not is_outdated and (outcome := service.announce()):
                 report_progress(f"service {service.name} {outcome}")

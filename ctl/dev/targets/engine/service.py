@@ -16,9 +16,10 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from knarr.control.api.pods.crash_loops import EARLY_CRASH_S
 from knarr.control.insight.docker_subject import Container
 from knarr.ctl.dev.targets.start_order import COMPLETED, HEALTHY
-from knarr.ctl.dev.targets.status import ServiceStatus, State
+from knarr.ctl.dev.targets.status import CHECK_S, ServiceStatus, State
 
 
 class Phase(Enum):
@@ -38,6 +39,8 @@ class EngineService(ServiceStatus):
     phase: Phase = Phase.NEW
     inputs: object = None
     """What it was last deployed from."""
+    is_task: bool = False
+    """Whether it is meant to exit, so that it is never ready."""
     needs_pull: bool = False
     needs_restart: bool = False
     """Whether its next start restarts the containers even if they are up to date."""
@@ -55,6 +58,8 @@ class EngineService(ServiceStatus):
     summary: object = None
     """The IDs and states of its containers at the last check; None before the first."""
     next_check: float = 0
+    last_run_s: float = 0
+    """How long a container may have run before it crashed, if that was soon after its start."""
 
     @property
     def has_failed(self) -> bool:
@@ -80,6 +85,15 @@ class EngineService(ServiceStatus):
         """Also forget the last check."""
         super().reset()
         self.inspected, self.summary, self.lacks_service = (), None, False
+        self.last_run_s = 0
+
+    def observe(self, containers: Sequence[Container]) -> None:
+        """Record its containers as they are now."""
+        restarts = {item.details["Id"]: item.details["RestartCount"] for item in containers}
+        for old in self.inspected:
+            if old.is_running and restarts.get(old.details["Id"], 0) > old.details["RestartCount"]:
+                self.last_run_s = old.uptime_s + CHECK_S if old.uptime_s < EARLY_CRASH_S else 0
+        self.inspected = containers
 
     def schedule(self, restarts: bool = False) -> None:
         """Have its containers brought up to date, and restarted in any case if it ``restarts``."""

@@ -91,7 +91,8 @@ class Engine(Containers):
             report_progress(note)
         self._plan, self._notes = plan, notes
         for name in plan.project.services:
-            self._services.setdefault(name, EngineService(name, images=[name]))
+            service = self._services.setdefault(name, EngineService(name, images=[name]))
+            service.is_task = plan.project.is_task(name)
             self.logs.add_source(name)
         return plan.project
 

@@ -26,7 +26,7 @@ from knarr.ctl.dev.targets.pods.compose.deployment import WAITING_FOR_BUILD, Com
 from knarr.ctl.dev.targets.pods.helm.releases import Progress, Releases
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
-from knarr.ctl.dev.targets.pods.templates import Workload, prepare
+from knarr.ctl.dev.targets.pods.templates import Workload, insert_references, prepare
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
 from knarr.ctl.projects.watch.images import Images
@@ -75,10 +75,10 @@ class Deployer:
         plan, versions = self._require_plan(), self._versions.current()
         application = plan.application
         documents = deepcopy(application.documents)
-        held = workloads_of(application, self.held)
+        held = objects_of(application, self.held)
         # A webhook without its server could reject that server.
         if any(document["kind"] in WEBHOOK_KINDS for document in filterfalse(chart_of, documents)):
-            if workloads_of(application, {*self.held} - versions.keys()):
+            if objects_of(application, {*self.held} - versions.keys()):
                 return False
             held = []  # they keep their previous images
         in_charts = {*map(key_of, filter(chart_of, plan.defined_objects))}
@@ -112,9 +112,11 @@ class Deployer:
     def _prepare(self, documents: Sequence[Document], settings: Sequence[Document] = ()) -> list[Workload]:
         """Change ``documents`` in place. Their pods may also use the ConfigMaps and Secrets among ``settings``."""
         application = self._require_plan().application
+        versions = self._versions.current()
         if not application.is_converted:
             self._prefer_local_images(documents)
-        workloads = prepare([*settings, *documents], self._project, application.service_of, self._versions.current())
+            insert_references(documents, application.builders, versions)
+        workloads = prepare([*settings, *documents], self._project, application.service_of, versions)
         for document in documents if application.pipeline else ():
             add_metadata(document, "annotations", SKAFFOLD, "true")
         return workloads
@@ -132,7 +134,7 @@ class Deployer:
                     container["imagePullPolicy"] = "IfNotPresent"
 
 
-def workloads_of(application: Application, services: Collection[str]) -> list[Document]:
-    """The workloads that run the image of one of ``services``."""
-    workloads = filter(template_of, application.documents) if services else ()
-    return [document for document in workloads if providers(application, [document]) & {*services}]
+def objects_of(application: Application, services: Collection[str]) -> list[Document]:
+    """The objects that need the image of one of ``services``."""
+    documents = application.documents if services else ()
+    return [document for document in documents if providers(application, [document]) & {*services}]

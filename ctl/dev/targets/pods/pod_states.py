@@ -4,8 +4,9 @@ import time
 from collections.abc import Sequence
 
 from knarr.control.api import meta
+from knarr.control.api.pods import crash_loops
 from knarr.ctl.dev.targets.status import STABLE_S
-from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.core_v1_pb2 import ContainerPort, ContainerStatus, Pod
 
 
 def is_initializing(pod: Pod) -> bool:
@@ -23,13 +24,33 @@ def probe_delay_s(pods: Sequence[Pod]) -> int:
 
 def is_ready(pod: Pod) -> bool:
     """A container without a readiness probe is ready during each short run of a crash loop, which does not count."""
-    has_just_restarted = any(
-        status.restartCount and time.time() - status.state.running.startedAt.seconds < STABLE_S
-        for status in pod.status.containerStatuses
-    )
-    return pod.status.phase == "Succeeded" or (
-        meta.condition_is(pod.status.conditions, "Ready") and not has_just_restarted
-    )
+    if pod.status.phase == "Succeeded":
+        return True
+    return meta.condition_is(pod.status.conditions, "Ready") and not is_crashing(pod)
+
+
+def is_crashing(pod: Pod) -> bool:
+    """Whether one of its containers is down after a crash, or has not yet outlived its last run."""
+    return any(_may_crash(pod, status, time.time()) for status in pod.status.containerStatuses)
+
+
+def _may_crash(pod: Pod, status: ContainerStatus, now: float) -> bool:
+    if not status.restartCount or not status.state.HasField("running"):
+        return status.state.waiting.reason == "CrashLoopBackOff" or bool(status.state.terminated.exitCode)
+    if now - status.state.running.startedAt.seconds < STABLE_S:
+        return True
+    is_failing = crash_loops.is_crash_looping if has_probe(pod) else crash_loops.is_failing
+    return is_failing(pod, status, now)
+
+
+def has_probe(pod: Pod) -> bool:
+    """Whether the kubelet checks anything before it calls the pod ready."""
+    return any(item.HasField("readinessProbe") or item.HasField("startupProbe") for item in pod.spec.containers)
+
+
+def tcp_ports(pod: Pod) -> list[ContainerPort]:
+    """The TCP ports that its containers declare."""
+    return [port for container in pod.spec.containers for port in container.ports if port.protocol == "TCP"]
 
 
 def has_completed(pod: Pod) -> bool:

@@ -13,9 +13,17 @@ from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.explanations import explain_object
-from knarr.ctl.client.urls.listeners import is_listening
+from knarr.ctl.client.urls.listeners import Observation, observe
 from knarr.ctl.dev.project.documents import Key
-from knarr.ctl.dev.targets.pods.pod_states import has_completed, has_failed, is_initializing, is_ready, probe_delay_s
+from knarr.ctl.dev.targets.pods.pod_states import (
+    has_completed,
+    has_failed,
+    is_crashing,
+    is_initializing,
+    is_ready,
+    probe_delay_s,
+)
+from knarr.ctl.dev.targets.pods.readiness import judge
 from knarr.ctl.dev.targets.pods.templates import REVISION, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods, workload_name
 from knarr.ctl.dev.targets.pods.urls import Health, Urls
@@ -40,11 +48,20 @@ class PodService(ServiceStatus):
     next_check: float = 0
     is_on_hold: bool = False
     """Whether it is not started until something else is ready."""
+    running_since: float | None = None
+    """Since when Kubernetes has called all its pods ready."""
+    follows_failure: bool = False
+    """Whether the previous revision was failing, so that this one may well do so too."""
 
     @property
     def key(self) -> Key:
         """That of the workload."""
         return self.desired.key
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether it has failed, or has not yet shown that the failure of its predecessor is over."""
+        return self.state is State.FAILED or (self.follows_failure and not self.is_settled)
 
     def hold(self, reason: str, now: float) -> None:
         """Record why it is on hold, or with an empty reason, that it no longer is."""
@@ -58,8 +75,9 @@ class PodService(ServiceStatus):
 class Reporter:
     """Prints each change of state once."""
 
-    def __init__(self, context: Context, client: Client, pods: Pods) -> None:
-        self._context, self._client, self._pods = context, client, pods
+    def __init__(self, context: Context, client: Client, pods: Pods, runtimes: Sequence[str] = ()) -> None:
+        """``runtimes`` are the CRI endpoints of this host's nodes."""
+        self._client, self._pods, self._runtimes = client, pods, runtimes
         self._urls = Urls(context)
         self._services: dict[str, PodService] = {}
         """By revision."""
@@ -70,10 +88,15 @@ class Reporter:
     ) -> None:
         """Follow what has just been applied. ``one_shots`` names the workloads that need not keep running."""
         known, self._services = self._services, {}
+        failing = {item.key for item in known.values() if item.is_suspect}
         for workload in workloads:
             new = PodService(workload.key.name, workload=workload.key, desired=workload, unready_since=time.monotonic())
+            new.follows_failure = workload.key in failing or any(map(is_crashing, self._pods_of(workload.key)))
             service = self._services[workload.revision] = known.get(workload.revision, new)
-            service.desired = workload  # its replicas may have changed
+            if workload.replicas > service.desired.replicas:
+                service.unsettle()
+                service.running_since = None
+            service.desired = workload
             service.images = [slot.service for slot in workload.slots]
         self._one_shots = one_shots
         self._urls.expect(documents)
@@ -120,17 +143,34 @@ class Reporter:
         state = self._judge(service, pods)
         if state is State.STARTING:
             service.unsettle()
-            service.announced = None
+            service.running_since = None
             return self._diagnose(service, pods)
-        if state is State.READY and not service.is_settled and (ports := self._closed_ports(workload, pods)):
-            if time.monotonic() - service.unready_since > STARTUP_S:
-                summary = f"It runs, but accepts no connections on port {ports}: check its log, and listen on 0.0.0.0."
-                self._report_problem(service, workload.key, pb.WhyResponse(is_problem=True, summary=summary))
-            return
-        service.settle(state)
-        service.unready_since = time.monotonic()
+        if state is State.COMPLETED:
+            service.settle(state)
+        elif service.state is not State.READY:
+            self._verify(service, pods)
+        if service.is_settled:
+            service.unready_since = time.monotonic()
         if pods and not is_outdated and (outcome := service.announce()):
             report_progress(f"{workload.key} {outcome}")
+
+    def _verify(self, service: PodService, pods: Sequence[Pod]) -> None:
+        """Make a workload ready whose pods Kubernetes calls ready, unless ``readiness.py`` asks for more."""
+        now = time.monotonic()
+        if service.running_since is None:
+            service.running_since = now
+        running_s, must_serve = now - service.running_since, service.key.kind == "Deployment"
+        verdicts = [judge(pod, self._observe(pod), running_s, service.follows_failure, must_serve) for pod in pods]
+        closed = next((verdict.closed_ports for verdict in verdicts if verdict.closed_ports), "")
+        if all(verdict.is_ready for verdict in verdicts):
+            service.settle(State.READY, max((verdict.caveat for verdict in verdicts), default=""))
+            service.follows_failure = False
+        elif closed and now - service.unready_since > STARTUP_S:
+            summary = f"It runs, but accepts no connections on port {closed}: check its log, and listen on 0.0.0.0."
+            self._report_problem(service, service.key, pb.WhyResponse(is_problem=True, summary=summary))
+
+    def _observe(self, pod: Pod) -> Observation:
+        return run_blocking(observe(pod, self._runtimes))
 
     def _judge(self, service: PodService, pods: Sequence[Pod]) -> State:
         """``READY``, ``COMPLETED``, or else ``STARTING``."""
@@ -139,9 +179,9 @@ class Reporter:
         is_complete = any(pod.status.phase == "Succeeded" or (may_complete and has_completed(pod)) for pod in pods)
         if is_complete and workload.is_parallel_job and service.state is not State.COMPLETED:
             is_complete = self._has_job_completed(workload.key)
-        if is_complete and (kind == "Job" or may_complete):
+        if (is_complete and (workload.is_task or may_complete)) or (kind == "CronJob" and not pods):
             return State.COMPLETED
-        if kind == "Job" or not all(map(is_ready, pods)):
+        if workload.is_task or not all(map(is_ready, pods)):
             return State.STARTING
         if not service.is_settled:  # afterwards, an autoscaler or the user may scale it below its manifest's replicas
             serves_old_code = kind == "Deployment" and any(map(is_ready, self._old_pods(workload)))
@@ -159,12 +199,17 @@ class Reporter:
         if time.monotonic() < service.next_check or not (failed or self._is_overdue(service, pods)):
             return
         service.next_check = time.monotonic() + CHECK_S
-        if unready:  # always the same pod, or one problem would be reported for each replica in turn
-            key, api_version = Key("Pod", key.namespace, min(pod.metadata.name for pod in failed or unready)), "v1"
+        # Always the same pod is chosen, or one problem would be reported for each replica in turn.
+        pod = min(failed or unready, key=lambda pod: pod.metadata.name, default=None)
+        if pod is not None:
+            key, api_version = Key("Pod", key.namespace, pod.metadata.name), "v1"
         reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
         with suppress(errors.NotFound):
             response = run_blocking(explain_object(self._client, pb.WhyRequest(object=reference)))
-            self._report_problem(service, key, response)
+            if pod is None or self._is_current(pod):
+                self._report_problem(service, key, response)
+            else:
+                service.next_check = 0
 
     def _is_overdue(self, service: PodService, pods: Sequence[Pod]) -> bool:
         """Whether a start takes too long. A pod that waits in an init container may wait for another workload."""
@@ -190,15 +235,10 @@ class Reporter:
             return False
         return meta.condition_is(job.status.conditions, "Complete")
 
-    def _closed_ports(self, workload: Workload, pods: Sequence[Pod]) -> str:
-        """The published ports of a server that listens on none. Django's keeps running after an error in the code."""
-        for pod in pods if workload.key.kind == "Deployment" else ():
-            ports = [port for item in pod.spec.containers for port in item.ports if port.protocol == "TCP"]
-            ports = [port for port in ports if port.hostPort]
-            checks = (is_listening(pod, port.hostPort, self._context.runtime_endpoint) for port in ports)
-            if ports and not any(map(run_blocking, checks)):
-                return " or ".join(dict.fromkeys(str(port.containerPort) for port in ports))
-        return ""
+    def _is_current(self, pod: Pod) -> bool:
+        """Whether the status of a pod is still true. If a container has exited since, ``why`` finds it missing."""
+        live = run_blocking(self._client.get(Pod, pod.metadata.name, pod.metadata.namespace))
+        return live.status.containerStatuses == pod.status.containerStatuses and not self._observe(pod).has_exited
 
     def _report_problem(self, service: PodService, key: Key, response: pb.WhyResponse) -> None:
         if not response.is_problem:
@@ -213,14 +253,14 @@ class Reporter:
         namespace = "" if key.namespace == "default" else f" -n {key.namespace}"
         report_progress("\n".join([*lines, f"  For details, run: ctl why {key}{namespace}"]))
 
+    def _pods_of(self, key: Key) -> list[Pod]:
+        """The pods of all revisions of a workload."""
+        pods = self._pods.all()
+        return [pod for pod in pods if (workload_name(pod), pod.metadata.namespace) == (key.name, key.namespace)]
+
     def _old_pods(self, workload: Workload) -> list[Pod]:
-        key = workload.key
-        return [
-            pod
-            for pod in self._pods.all()
-            if (workload_name(pod), pod.metadata.namespace) == (key.name, key.namespace)
-            and pod.metadata.annotations.get(REVISION) not in self._services
-        ]
+        pods = self._pods_of(workload.key)
+        return [pod for pod in pods if pod.metadata.annotations.get(REVISION) not in self._services]
 
     def _delete_stuck_pods(self, workload: Workload) -> None:
         """A StatefulSet does not replace a pod that never became ready, even after its template is fixed."""

@@ -32,8 +32,8 @@ class Syncer:
         """What each running container has of its service's overlay, by ID."""
 
     def find_replicas(self, workloads: Sequence[Workload], name: str) -> Iterator[Replica]:
-        """The containers of a service in the current pods."""
-        for workload in workloads:
+        """The containers of a service in the current pods. A CronJob gets synced files through its image."""
+        for workload in (workload for workload in workloads if workload.key.kind != "CronJob"):
             for slot in (slot for slot in workload.slots if slot.service == name):
                 for pod in self._pods.of_revision(workload.revision):
                     statuses = [status for status in pod.status.containerStatuses if status.name == slot.container]

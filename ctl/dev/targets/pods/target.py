@@ -17,7 +17,7 @@ from knarr.ctl.client.objects.discovery import KindDiscovery
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.documents import chart_of, key_of, template_of
 from knarr.ctl.dev.project.selection import providers
-from knarr.ctl.dev.targets.pods.deployer import Deployer, workloads_of
+from knarr.ctl.dev.targets.pods.deployer import Deployer, objects_of
 from knarr.ctl.dev.targets.pods.helm.releases import Progress
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.report import Reporter
@@ -47,7 +47,8 @@ class Cluster:
         self._versions = Versions(context, loop, objects.project)
         self._deployer = Deployer(context, objects, self._pods, loop.images, self._versions)
         self._syncer = Syncer(self._pods)
-        self._reporter = Reporter(context, objects.client, self._pods)
+        runtimes = [context.ensure_runtime(), *context.neighbors()]
+        self._reporter = Reporter(context, objects.client, self._pods, runtimes)
         self._reported: Progress | None = None
         self._skaffold = SkaffoldSteps(context, loop, self._pods, self)
         self.extension: Extension = self._skaffold
@@ -61,7 +62,7 @@ class Cluster:
     def load(self, sources: set[Path]) -> Project:
         """See ``Target``."""
         with KindDiscovery(self._context):
-            self._plan = make_plan(self._request, sources, self._skaffold.run_hooks)
+            self._plan = make_plan(self._request, sources, self._skaffold.run_render_hooks)
         application = self._plan.application
         for document in filter(template_of, application.documents):
             self.logs.add_source(key_of(document).name)
@@ -91,8 +92,8 @@ class Cluster:
             self._replace_pods(name, overlay)
         elif not replicas or not all(replica.id for replica in replicas):
             self._replace_pods(name, overlay, "a container is not running")
-        else:
-            self._update_replicas(name, replicas, overlay, hooks)
+        elif self._update_replicas(name, replicas, overlay, hooks):
+            self._update_references(name, overlay)
 
     def poll(self, overlays: Overlays) -> None:
         """See ``Target``."""
@@ -107,19 +108,22 @@ class Cluster:
         self._deployer.apply_postponed()
         if self._deployer.plan is self._plan:
             self._poll_deployer()
-        outdated = {key_of(item).name for item in workloads_of(self._plan.application, delays)}
+        outdated = {key_of(item).name for item in objects_of(self._plan.application, delays)}
         self._reporter.poll(outdated | releases.undeployed())
 
     def statuses(self) -> list[ServiceStatus]:
         """See ``Target``. It includes the workloads that are not deployed yet."""
         application, deployer = self._plan.application, self._deployer
         reported = {service.key: service for service in self._reporter.statuses()}
+        is_behind, undeployed = deployer.plan is not self._plan or deployer.needs_check, deployer.releases.undeployed()
         statuses: list[ServiceStatus] = []
         for document in filter(template_of, application.documents):
             key, images = key_of(document), sorted(providers(application, [document]))
             is_coming = deployer.needs_check or not self.is_deployed or bool({*images} & {*deployer.held})
             if key in reported:
-                statuses.append(replace(reported.pop(key), images=images))
+                statuses.append(status := replace(reported.pop(key), images=images))
+                if status.is_settled and (is_behind or key.name in undeployed):
+                    status.wait("waiting for the deployment")
             elif is_coming and not (chart_of(document) and hook_events(document)):
                 statuses.append(ServiceStatus(key.name, images=images, workload=key))
         return [*statuses, *reported.values()]  # an upgrade may render other workloads than the preview has
@@ -164,15 +168,23 @@ class Cluster:
     def _replicas(self, name: str) -> list[Replica]:
         return [*self._syncer.find_replicas(self._deployer.workloads, name)]
 
-    def _update_replicas(self, name: str, replicas: Sequence[Replica], overlay: Overlay, hooks: Sequence[Hook]) -> None:
+    def _update_replicas(self, name: str, replicas: Sequence[Replica], overlay: Overlay, hooks: Sequence[Hook]) -> bool:
+        """Returns False if their pods are replaced instead."""
         if problem := self._syncer.update(replicas, overlay, self._versions.snapshot_of(name), hooks):
             self._replace_pods(name, overlay, problem)
+        return not problem
+
+    def _update_references(self, name: str, overlay: Overlay) -> None:
+        """The pods that an operator or a CronJob starts get no sync, so they need an image with the files."""
+        if any(name in services for services in self._plan.application.references.values()):
+            _require_no_deletion(name, overlay)
+            self._versions.update_synced_image(self._plan.project, name, overlay)
+            self._apply()
 
     def _replace_pods(self, name: str, overlay: Overlay, reason: str = "") -> None:
         report_progress(f"Restarting {name} with the current files" + (f": {reason}" if reason else ""))
         self._versions.count_restart(name)
-        if any(entry.needs_build for entry in overlay.entries.values()):
-            raise NeedsRebuild(name, "files were deleted")
+        _require_no_deletion(name, overlay)
         self._update_version(name, overlay)
         self._apply()
 
@@ -198,3 +210,9 @@ class Cluster:
         progress = self._reported = self._deployer.progress()
         self._reporter.expect(progress.workloads, progress.documents, self._plan.application.possible_one_shots())
         self._reporter.expect_waiting(progress.waiting)
+
+
+def _require_no_deletion(name: str, overlay: Overlay) -> None:
+    """A layer with the synced files cannot remove any from the image."""
+    if any(entry.needs_build for entry in overlay.entries.values()):
+        raise NeedsRebuild(name, "files were deleted")

@@ -6,24 +6,28 @@ depend on. A new revision makes the workload's controller replace the pods, and 
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from copy import deepcopy
 from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import NamedTuple
 
-from knarr.control.api.codec import DecodeError, from_json
+from knarr.control.api.pods.images import NAMED_IMAGES
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import (
     PROJECT,
     Key,
+    accepts_metadata,
     add_metadata,
     containers_of,
+    is_followed,
     key_of,
     template_of,
 )
+from knarr.ctl.dev.project.references import replace_references
 
 REVISION = "knarr.dev/revision"
 """An annotation of pods."""
+SETTINGS = ("ConfigMap", "Secret")
+"""The kinds whose content is part of the revision of the pods that use them."""
 
 
 class Version(NamedTuple):
@@ -31,6 +35,8 @@ class Version(NamedTuple):
 
     image: str
     token: str
+    synced_image: str = ""
+    """``image`` with the files that were synced since, for the pods that others start. Empty if there are none."""
 
 
 @dataclass(frozen=True)
@@ -56,6 +62,25 @@ class Workload:
     slots: list[Slot] = field(default_factory=list)
     is_parallel_job: bool = False
     """Whether it is a Job that may need more than one successful pod."""
+    is_task: bool = False
+    """Whether its pods are meant to exit, so that it is never ready."""
+
+
+def insert_references(
+    documents: Sequence[Document], builders: Mapping[str, str], versions: Mapping[str, Version]
+) -> None:
+    """Put the built images into the places outside containers, in place. ``builders`` are services by repository."""
+
+    def build_of(repository: str) -> str | None:
+        version = versions.get(builders.get(repository, ""))
+        return (version.synced_image or version.image) if version else None
+
+    inserted = [replace_references(document, build_of) for document in documents]
+    # Unused images are removed, and only workloads count as users. Any of them may read a ConfigMap.
+    shared = {image for item, own in zip(documents, inserted, strict=True) if not template_of(item) for image in own}
+    for document, own in zip(documents, inserted, strict=True):
+        if images := own | shared if template_of(document) else own:
+            add_metadata(document, "annotations", NAMED_IMAGES, " ".join(sorted(images)))
 
 
 def prepare(
@@ -65,7 +90,7 @@ def prepare(
     versions: Mapping[str, Version],
 ) -> list[Workload]:
     """Change the templates of ``documents`` in place, and describe their workloads."""
-    settings = {key_of(document): document for document in documents if document["kind"] in ("ConfigMap", "Secret")}
+    settings = {key_of(document): document for document in documents if document["kind"] in SETTINGS}
     workloads = []
     for document in documents:
         if not (template := template_of(document)):
@@ -73,13 +98,15 @@ def prepare(
         key, slots, tokens = key_of(document), [], []
         for container in containers_of(template):
             if {"name", "image"} <= container.keys() and (service := service_of(container) or "") in versions:
-                container.update(image=versions[service].image, imagePullPolicy="IfNotPresent")
+                version = versions[service]
+                image = version.image if is_followed(document) else version.synced_image or version.image
+                container.update(image=image, imagePullPolicy="IfNotPresent")
                 tokens.append(versions[service].token)
                 if container in template["spec"]["containers"]:
                     slots.append(_slot(template, container, service))
         if tokens and document["apiVersion"] == "apps/v1" and key.kind != "ReplicaSet":
             document["spec"].setdefault("revisionHistoryLimit", 0)  # old revisions would keep their images in use
-        if not _accepts_metadata(document):  # its pods can be neither recognized nor replaced
+        if not accepts_metadata(document):  # its pods can be neither recognized nor replaced
             continue
         used = [settings.get(Key(kind, key.namespace, name)) for kind, name in _references(template["spec"])]
         content = json.dumps([project_id, key, template, tokens, used], sort_keys=True)
@@ -90,21 +117,16 @@ def prepare(
         replicas = 1 if replicas is None else replicas
         counts = (document["spec"].get(name) for name in ("completions", "parallelism"))
         is_parallel = document["apiVersion"] == "batch/v1" and any(count not in (None, 1) for count in counts)
-        workloads.append(Workload(key, document["apiVersion"], revision, replicas, slots, is_parallel))
+        is_task = key.kind in ("Job", "CronJob") or _is_task(template)
+        workloads.append(Workload(key, document["apiVersion"], revision, replicas, slots, is_parallel, is_task))
     return workloads
 
 
-def _accepts_metadata(document: Document) -> bool:
-    """Whether an object's template may have labels and annotations. The schemas of many custom kinds omit them."""
-    if "." not in document["apiVersion"] or not (template := template_of(trial := deepcopy(document))):
-        return True
-    for section in ("labels", "annotations"):
-        add_metadata(template, section, PROJECT, "")
-    try:
-        from_json(trial)
-    except DecodeError:
-        return False
-    return True
+def _is_task(template: Document) -> bool:
+    """A pod that is not restarted may still be a server, if it has a port or a readiness probe."""
+    is_server = any(item.get("ports") or item.get("readinessProbe") for item in template["spec"]["containers"])
+    is_bare_server = is_server and template.get("kind") == "Pod"
+    return template["spec"].get("restartPolicy") in ("Never", "OnFailure") and not is_bare_server
 
 
 def _slot(template: Document, container: Document, service: str) -> Slot:

@@ -55,22 +55,34 @@ class Versions:
 
     def update(self, project: Project, name: str, overlay: Overlay, is_synced: bool) -> None:
         """Give a service its latest build, with the files of ``overlay``. Raises CtlError, OSError."""
-        reference = project.image_of(name)
-        pinned = self._pinned.get(full_name(reference))
-        image = pinned or self._images.find(reference)
-        entries = {target: entry for target, entry in overlay.entries.items() if entry.stamp or entry.is_added}
-        if copied(entries):
-            draft = draft_name(f"{object_name(project.name)}-{object_name(name)}", self._owner)
-            base, user = (image.name, image.user) if image else (reference, "")
-            build_snapshot(self._context, base, user, entries, draft)
-            pinned = self._images.pin(draft)
+        image, entries = self._build_image(project, name, overlay)
         service = self._services[name]
         run_id = self._run_id if is_synced else ""  # pods may have the files of an earlier run
-        service.version = Version(pinned.name if pinned else reference, f"{run_id} {service.restarts}")
+        service.version = Version(image, f"{run_id} {service.restarts}")
         service.snapshot = entries
+
+    def update_synced_image(self, project: Project, name: str, overlay: Overlay) -> None:
+        """Give a service's version an image with its synced files, without replacing its pods. Raises as ``update``."""
+        service = self._services[name]
+        if service.version:
+            image, _ = self._build_image(project, name, overlay)
+            service.version = service.version._replace(synced_image=image)
 
     def remove_unused_images(self, used: Collection[str]) -> None:
         """Remove the images of earlier builds, unless they are ``used`` or still to be deployed."""
         built = [image.name for image in self._pinned.values()]
-        current = [version.image for version in self.current().values()]
+        current = [image for item in self.current().values() for image in (item.image, item.synced_image) if image]
         self._images.remove_pinned([*used, *built, *current])
+
+    def _build_image(self, project: Project, name: str, overlay: Overlay) -> tuple[str, Entries]:
+        """The name of the latest build with the files of ``overlay``, and the entries that it has."""
+        reference = project.image_of(name)
+        pinned = self._pinned.get(full_name(reference))
+        entries = {target: entry for target, entry in overlay.entries.items() if entry.stamp or entry.is_added}
+        if not copied(entries):
+            return pinned.name if pinned else reference, entries
+        image = pinned or self._images.find(reference)
+        base, user = (image.name, image.user) if image else (reference, "")
+        draft = draft_name(f"{object_name(project.name)}-{object_name(name)}", self._owner)
+        build_snapshot(self._context, base, user, entries, draft)
+        return self._images.pin(draft).name, entries

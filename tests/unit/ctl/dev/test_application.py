@@ -282,6 +282,7 @@ class Watched:
 
     def observe(self, **status):
         self._pods = [Pod(metadata={"name": "seed-1", "uid": "1"}, status={"containerStatuses": [status]})]
+        self.client.get.return_value = self._pods[0]
         self._reporter.poll()
 
 

@@ -2,16 +2,23 @@
 
 import time
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
+from knarr.ctl.client.urls.listeners import Observation
+from knarr.ctl.dev.targets.pods import report
+from knarr.ctl.dev.targets.pods.pod_states import is_ready
+from knarr.ctl.dev.targets.pods.readiness import judge
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.templates import prepare
 from knarr.ctl.dev.targets.start_order import has_failed
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.knarr.insight_pb2 import WhyResponse
 
-READY = Pod(status={"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]})
+RUNNING = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+READY = Pod(spec={"containers": [{"readinessProbe": {}}]}, status=RUNNING)
 
 
 @pytest.mark.parametrize(
@@ -54,8 +61,92 @@ def test_a_job_of_several_pods_has_not_completed_with_its_first(field):
 
 
 @pytest.mark.parametrize(
-    ("age_s", "is_ready", "expected"), [(None, False, False), (5, False, False), (95, True, False), (95, False, True)]
+    ("age_s", "has_passed", "expected"), [(None, False, False), (5, False, False), (95, True, False), (95, False, True)]
 )
-def test_a_dependency_has_failed_once_its_health_checks_are_used_up(age_s, is_ready, expected):
+def test_a_dependency_has_failed_once_its_health_checks_are_used_up(age_s, has_passed, expected):
     state = {"running": {"startedAt": {"seconds": int(time.time()) - age_s}}} if age_s else {"waiting": {}}
-    assert has_failed([Pod(status={"containerStatuses": [{"state": state, "ready": is_ready}]})], {}) is expected
+    assert has_failed([Pod(status={"containerStatuses": [{"state": state, "ready": has_passed}]})], {}) is expected
+
+
+def workload(kind, version="v1", **pod):
+    template = {"spec": {"containers": [{"name": "web", "image": "web", **pod.pop("container", {})}], **pod}}
+    spec = {"Pod": template["spec"], "CronJob": {"jobTemplate": {"spec": {"template": template}}}}
+    metadata = {"name": "web", "namespace": "a"}
+    document = {
+        "apiVersion": version,
+        "kind": kind,
+        "metadata": metadata,
+        "spec": spec.get(kind, {"template": template}),
+    }
+    return prepare([document], "shop", lambda *_: None, {})
+
+
+def reporter_of(pods, client=None):
+    return Reporter(None, client, SimpleNamespace(of_revision=lambda _: pods, all=list, terminating=list))
+
+
+@pytest.mark.parametrize(
+    ("workloads", "pods", "expected"),
+    [
+        (workload("Pod", restartPolicy="Never"), [READY], "starting"),
+        (workload("Pod", restartPolicy="OnFailure"), [Pod(status={"phase": "Succeeded"})], "completed"),
+        (workload("Pod", restartPolicy="Never", container={"ports": [{"containerPort": 80}]}), [READY], "ready"),
+        (workload("Pod"), [READY], "ready"),
+        (workload("CronJob", "batch/v1"), [READY], "starting"),
+        (workload("CronJob", "batch/v1"), [], "completed"),
+    ],
+)
+def test_a_task_is_never_ready(workloads, pods, expected):
+    reporter = reporter_of(pods)
+    reporter.expect(workloads, [])
+    reporter.poll()
+    assert [status.state for status in reporter.statuses()] == [expected]
+
+
+@pytest.mark.parametrize(
+    ("container", "observed", "running_s", "follows_failure", "caveat"),
+    [
+        ({}, Observation(), 0.1, False, None),
+        ({}, Observation(), 1, False, " (nothing was checked: it has no readiness probe or port)"),
+        ({}, Observation(has_exited=True), 9, False, None),
+        ({}, Observation(), 4, True, None),
+        ({"readinessProbe": {}}, Observation(), 0, True, ""),
+        ({"ports": [{}]}, Observation(ports={80}), 0, False, ""),
+        ({"ports": [{}]}, Observation(ports={81}), 1, False, None),
+        ({"ports": [{}]}, Observation(ports={81}), 9, False, ", but does not listen on port 80 yet"),
+        ({"ports": [{"hostPort": 8080}]}, Observation(ports=set()), 9, False, None),
+    ],
+)
+def test_ready_says_what_was_not_checked(container, observed, running_s, follows_failure, caveat):
+    ports = [{"containerPort": 80, "protocol": "TCP", **port} for port in container.get("ports", ())]
+    verdict = judge(
+        Pod(spec={"containers": [container | {"ports": ports}]}), observed, running_s, follows_failure, True
+    )
+    assert (verdict.caveat if verdict.is_ready else None) == caveat
+
+
+@pytest.mark.parametrize(("last_run_s", "uptime_s", "expected"), [(0, 2, False), (20, 15, False), (20, 60, True)])
+def test_a_restarted_container_must_outlive_its_last_run(last_run_s, uptime_s, expected):
+    last = {"terminated": {"exitCode": 1, "finishedAt": {"seconds": last_run_s}}}
+    running = {"running": {"startedAt": {"seconds": int(time.time()) - uptime_s}}}
+    status = {"restartCount": 1, "state": running, "lastState": last}
+    assert is_ready(Pod(status={**RUNNING, "containerStatuses": [status]})) is expected
+
+
+def test_a_crash_is_not_explained_by_a_newer_status_and_its_successor_must_prove_itself(capsys, monkeypatch):
+    now = 0
+    monkeypatch.setattr(report, "time", SimpleNamespace(monotonic=lambda: now))
+    pods = [Pod(status={"containerStatuses": [{"state": {"terminated": {"exitCode": 1}}}]})]
+    client = AsyncMock(is_http=False)
+    reporter = reporter_of(pods, client)
+    reporter.expect(workload("Deployment", "apps/v1"), [])
+    restarted = Pod(status={"containerStatuses": [{"state": {"running": {}}, "restartCount": 1}]})
+    for live, summary in (restarted, "The node no longer has its container."), (pods[0], "It is crash-looping."):
+        client.get.return_value, client.why.return_value = live, WhyResponse(is_problem=True, summary=summary)
+        reporter.poll()
+    assert capsys.readouterr().err.startswith("deployment/web is not ready: It is crash-looping.")
+    pods[:] = [Pod(status=RUNNING)]
+    reporter.expect(workload("Deployment", "apps/v1", hostname="next"), [])
+    for now in (1, 3, 7):
+        reporter.poll()
+        assert capsys.readouterr().err.startswith("deployment/web is ready (nothing was checked") == (now == 7)

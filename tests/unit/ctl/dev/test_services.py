@@ -7,7 +7,7 @@ import pytest
 from knarr.control.insight.docker_subject import Container
 from knarr.ctl.dev.plan.placement import Presence, choose_placement
 from knarr.ctl.dev.targets.engine.report import Reporter, state_of
-from knarr.ctl.dev.targets.engine.service import EngineService
+from knarr.ctl.dev.targets.engine.service import EngineService, Phase
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.watch.dependencies import awaited_build
@@ -109,3 +109,31 @@ def test_a_removed_container_meets_no_condition(tmp_path, condition, replicas, i
     reporter = Reporter(SimpleNamespace(layout=SimpleNamespace(state_dir=tmp_path)), None)
     reporter.check(service := EngineService("db"), [], replicas, is_outdated=False)
     assert service.meets(condition) is is_met
+
+
+def test_a_task_on_the_engine_is_never_ready():
+    assert state_of(container(health="healthy"), is_task=True) == "starting"
+    assert state_of(container("exited", ports=[80]), is_task=True) == "completed"
+
+
+def test_a_container_that_crashes_late_is_not_ready_between_its_crashes():
+    service = EngineService("web")
+    for restarts, uptime_s, expected in (0, 12, "ready"), (1, 12, "starting"), (1, 30, "ready"):
+        inspected = container(restarts=restarts, uptime_s=uptime_s)
+        inspected.details["Id"] = "1"
+        service.observe([inspected])
+        assert state_of(inspected, last_run_s=service.last_run_s) == expected
+
+
+def test_a_change_during_a_start_keeps_its_restart_for_the_next_one():
+    service = EngineService("web", is_late=True)
+    service.schedule()
+    service.begin_start({}, late={"web", "api"})
+    service.schedule(restarts=True)
+    service.wait("waiting for db to start")
+    service.schedule()
+    assert (service.phase, service.needs_restart, service.error) == (Phase.PENDING, True, "waiting for db to start")
+    service.begin_start({}, late={"web", "api"})
+    service.finish_start()
+    assert (service.phase, service.needs_restart, service.is_late) == (Phase.STARTED, False, False)
+    assert service.started_without == {"api"}

@@ -129,7 +129,8 @@ def test_errors_name_the_key_and_a_remedy(text, message):
         plan_of({"skaffold.yaml": HEAD + text, "k8s/a.yaml": pod("a")})
 
 
-def test_another_builder_is_never_replaced_silently():
+def test_another_builder_is_never_replaced_silently(monkeypatch):
+    monkeypatch.setenv("PATH", "")
     text = HEAD + "build: {artifacts: [{image: a, ko: {}}], tagPolicy: {sha256: {}}}\ntest: [{image: a}]"
     plan = plan_of({"skaffold.yaml": text, "Dockerfile": "", "k8s/a.yaml": pod("a")})
     assert plan["files"] == ["k8s"]

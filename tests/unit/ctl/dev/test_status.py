@@ -7,7 +7,7 @@ import pytest
 from knarr.ctl.dev.display.summary import summary_lines
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.dev.project.selection import select_services
-from knarr.ctl.dev.targets.status import ServiceStatus, with_builds
+from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Delay
@@ -30,6 +30,18 @@ READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready"
 )
 def test_each_service_has_one_line(workloads, builds, delays, text):
     assert " ".join(summary_lines(with_builds(workloads, builds, delays), 80, 10)).split() == text.split()
+
+
+def test_each_change_of_state_is_reported_once():
+    status = ServiceStatus("web")
+    assert [status.fail(f"It has crashed ({count} restarts).") for count in (2, 3)] == [True, False]
+    status.unsettle()
+    assert (status.state, status.announce()) == (State.FAILED, "")
+    for _ in range(2):
+        status.settle(State.READY, " (unchecked)")
+        assert [status.announce(), status.announce()] == ["is ready (unchecked)", ""]
+        status.unsettle()
+    assert status.fail("It has crashed (4 restarts).")
 
 
 def test_many_services_keep_their_numbers_and_urls_in_a_small_terminal():

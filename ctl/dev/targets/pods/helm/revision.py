@@ -17,7 +17,7 @@ from knarr.ctl.dev.targets.pods.helm.decisions import Action
 from knarr.ctl.dev.targets.pods.helm.rendered import objects_of, render
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.replacement import make_way
-from knarr.ctl.dev.targets.pods.templates import Workload
+from knarr.ctl.dev.targets.pods.templates import SETTINGS, Workload
 from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
@@ -118,7 +118,7 @@ def _prepare_workloads(
         if hook_events(document) and (template := template_of(document)):
             add_metadata(template, "annotations", ATTEMPT, os.urandom(4).hex())
     # What an upgrade renders but does not apply, such as a random password, must not replace any pods.
-    prepared = request.prepare([item for item in documents if template_of(item) or _is_upgraded(item)])
+    prepared = request.prepare([item for item in documents if item["kind"] not in SETTINGS or _is_upgraded(item)])
     events = {key_of(item): hook_events(item) for item in documents}
     hooks = [item for item in prepared if events[item.key] & (UPGRADE_EVENTS if is_upgrade else INSTALL_EVENTS)]
     for item in prepared:

@@ -10,16 +10,23 @@ status change time lies within a run of a hook, and
 import math
 import os
 import shlex
-import subprocess
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from knarr.containers.image_names import repository_of
+from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.discovery.files import is_skaffold_file
-from knarr.ctl.dev.project.skaffold.pipeline import Hook
+from knarr.ctl.dev.project.documents import containers_of, template_of
+from knarr.ctl.dev.project.references import replace_references
+from knarr.ctl.dev.project.skaffold.artifacts import builders_of
+from knarr.ctl.dev.project.skaffold.pipeline import Hook, Pipeline
+from knarr.ctl.dev.targets.pods.helm.rendered import to_yaml
+from knarr.ctl.dev.targets.pods.skaffold.processes import Processes
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.files import Change
@@ -43,37 +50,21 @@ class HostHooks:
 
     def __init__(self) -> None:
         self._runs: dict[Hook, deque[_Run]] = {}
-        self._processes: set[subprocess.Popen[bytes]] = set()
+        self._processes = Processes()
 
-    def run(self, hook: Hook, environment: Mapping[str, str], log: Callable[[str], object]) -> None:
-        """Run a hook, and log its output. Raises CtlError if it fails."""
+    def run(self, hook: Hook, environment: Mapping[str, str], log: Callable[[str], object], stdin: str = "") -> None:
+        """Run a hook with the input ``stdin``, and log its output. Raises CtlError if it fails."""
         runs = self._runs.setdefault(hook, deque(maxlen=RUNS_KEPT))
         runs.append(run := _Run(runs[-1].paths if runs else set()))
         name = f"the hook {hook.phase} ({shlex.join(hook.command)})"
         try:
-            code, last_line = self._execute(hook, environment, log)
+            code, last_line = self._processes.run(hook.command, hook.directory, environment, log, stdin)
             if code:
                 fail(f"{name} exited with code {code}{last_line and f': {last_line}'}")
         except OSError as err:
             fail(f"cannot run {name}: {err.filename}: {err.strerror}")
         finally:
             run.ended_ns = time.time_ns()
-
-    def _execute(self, hook: Hook, environment: Mapping[str, str], log: Callable[[str], object]) -> tuple[int, str]:
-        text = ""
-        with subprocess.Popen(
-            hook.command,
-            cwd=hook.directory,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-        ) as process:
-            self._processes.add(process)
-            for line in process.stdout or ():
-                log(text := line.decode(errors="replace").rstrip())
-        self._processes.discard(process)
-        return process.returncode, text
 
     def has_written(self, change: Change) -> bool:
         """Whether a change is the work of a hook, and should be dropped."""
@@ -92,10 +83,24 @@ class HostHooks:
 
     def close(self) -> None:
         """Terminate the hooks that are still running."""
-        for process in self._processes.copy():
-            process.terminate()
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(2)
+        self._processes.close()
+
+
+def format_manifests(documents: Sequence[Document], pipeline: Pipeline) -> str:
+    """The input of a hook after the rendering. The images are not built yet, so they have the tags of their builds."""
+    images = {
+        repository: pipeline.artifacts[name].image for repository, name in builders_of(pipeline.artifacts).items()
+    }
+    texts = []
+    for document in deepcopy(documents):
+        replace_references(document, images.get)
+        template = template_of(document)
+        for container in containers_of(template) if template else ():
+            image = str(container.get("image"))
+            if "@" not in image and repository_of(image) in images:
+                container["image"] = images[repository_of(image)]
+        texts.append(to_yaml(document))
+    return "---\n".join(texts)
 
 
 def _time_of(change: Change) -> int:

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
+from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.discovery.dockerfiles import repository
@@ -23,10 +24,11 @@ from knarr.ctl.dev.project.discovery.files import peek_mapping
 from knarr.ctl.dev.project.documents import key_of, template_of
 from knarr.ctl.dev.project.selection import selects
 from knarr.ctl.dev.project.skaffold.config import Config
-from knarr.ctl.dev.project.skaffold.pipeline import Forward, Hook, Pipeline
+from knarr.ctl.dev.project.skaffold.pipeline import Forward, Hook, Pipeline, command_of
 from knarr.ctl.dev.project.skaffold.sync import is_used, sync_targets
 from knarr.ctl.dev.targets.pods.skaffold.forwards import Forwarder
-from knarr.ctl.dev.targets.pods.skaffold.hooks import HostHooks
+from knarr.ctl.dev.targets.pods.skaffold.hooks import HostHooks, format_manifests
+from knarr.ctl.dev.targets.pods.skaffold.processes import Processes
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.inputs import Inputs, read_inputs
@@ -59,6 +61,7 @@ class SkaffoldSteps(Extension):
     def __init__(self, context: Context, loop: Loop, pods: Pods, workloads: Workloads) -> None:
         self._context, self._loop, self._pods, self._workloads = context, loop, pods, workloads
         self._pipeline, self._hooks, self._forwarder = _EMPTY, HostHooks(), Forwarder()
+        self._builders = Processes()
         self._workdirs: dict[str, str] = {}
         self._served: dict[Forward, list[str]] = {}
         """The workloads behind each forward."""
@@ -76,13 +79,14 @@ class SkaffoldSteps(Extension):
     def has_sync_rules(self, name: str) -> bool:
         """Whether files may be synced to the containers of a service."""
         has_containers = [name] in self._application.services_by_image.values()  # a base image must be rebuilt
-        return has_containers and name in self._pipeline.artifacts and "sync" in self._pipeline.artifacts[name].data
+        artifact = self._pipeline.artifacts.get(name)
+        return has_containers and artifact is not None and "sync" in artifact.data and not artifact.builder
 
     def classify(self, changes: Sequence[Change]) -> list[Change]:
         """See ``Extension``."""
         if self._pipeline is _EMPTY:
             return [*changes]
-        names = {change.rule.service for change in changes} & self._pipeline.artifacts.keys()
+        names = {change.rule.service for change in changes if change.rule.context} & self._pipeline.artifacts.keys()
         inputs = {name: self._inputs_of(name) for name in names}
         result = [item for change in changes for item in self._classify(change, inputs.get(change.rule.service))]
         if result := [change for change in result if not self._hooks.has_written(change)]:
@@ -95,14 +99,29 @@ class SkaffoldSteps(Extension):
         # Builds run in parallel. The first one runs the shared hooks, and the others must wait for them.
         with self._before_build:
             if "before build" in self._due:
-                self.run_hooks(self._pipeline, "before build")
+                self._run_hooks("before build")
                 self._due.discard("before build")
-        self.run_hooks(self._pipeline, "before build", name)
+        self._run_hooks("before build", name)
         yield
         if self.has_sync_rules(name) and (built := inspect_image(self._context.runtime_endpoint, image)):
             self._workdirs[name] = (json.loads(built.config).get("config") or {}).get("WorkingDir") or "/"
-        self.run_hooks(self._pipeline, "after build", name)
+        self._run_hooks("after build", name)
         self._due.add("after build")
+
+    def run_program(self, name: str, image: str, archive: Path) -> None:
+        """See ``Extension``."""
+        pipeline = self._pipeline
+        command = command_of(pipeline, name, image, archive)
+        for path, text in command.files.items():
+            path.write_text(text, encoding="utf-8")
+        environment = self._environment(pipeline, name) | command.variables
+        print(shlex.join(command.arguments))
+        code, _ = self._builders.run(command.arguments, command.directory, environment, print)
+        program = Path(command.arguments[0]).name
+        if code:
+            fail(f"{program} exited with code {code}")
+        if not archive.is_file():
+            fail(f"{program} has built no image for {name}: check the artifact's project and arguments")
 
     @contextmanager
     def syncing(self, name: str, changes: Sequence[Change]) -> Iterator[None]:
@@ -111,17 +130,17 @@ class SkaffoldSteps(Extension):
             "SKAFFOLD_FILES_ADDED_OR_MODIFIED": ";".join(os.path.relpath(item.path) for item in changes if item.new),
             "SKAFFOLD_FILES_DELETED": ";".join(os.path.relpath(item.path) for item in changes if not item.new),
         }
-        self.run_hooks(self._pipeline, "before sync", name, files)
+        self._run_hooks("before sync", name, files)
         yield
-        self.run_hooks(self._pipeline, "after sync", name, files)
+        self._run_hooks("after sync", name, files)
 
     @contextmanager
     def deploying(self) -> Iterator[None]:
         """See ``Extension``."""
         if "after build" in self._due and not self._loop.builder.in_progress:
-            self.run_hooks(self._pipeline, "after build")
+            self._run_hooks("after build")
             self._due.discard("after build")
-        self.run_hooks(self._pipeline, "before deploy")
+        self._run_hooks("before deploy")
         yield
         self._due.add("after deploy")
 
@@ -130,7 +149,7 @@ class SkaffoldSteps(Extension):
         is_due = "after deploy" in self._due and self._pipeline.hooks_of("after deploy")
         if is_due and not self._loop.delays() and self._workloads.is_ready():
             self._due.discard("after deploy")
-            self.run_hooks(self._pipeline, "after deploy")
+            self._run_hooks("after deploy")
 
     def urls(self) -> Mapping[str, Sequence[str]]:
         """See ``Extension``."""
@@ -143,18 +162,28 @@ class SkaffoldSteps(Extension):
     def close(self) -> None:
         """See ``Extension``."""
         self._hooks.close()
+        self._builders.close()
         self._pods.call(partial(self._forwarder.update, ()))
 
-    def run_hooks(
-        self, pipeline: Pipeline, phase: str, service: str = "", variables: Mapping[str, str] | None = None
-    ) -> None:
+    def run_render_hooks(self, pipeline: Pipeline, phase: str, modules: Sequence[Sequence[Document]]) -> None:
+        """See ``HookRunner``. Raises CtlError."""
+        for hook in pipeline.hooks_of(phase):
+            manifests = format_manifests(modules[hook.module], pipeline) if modules else ""
+            self._run_hook(pipeline, hook, {}, manifests)
+
+    def _run_hooks(self, phase: str, service: str = "", variables: Mapping[str, str] | None = None) -> None:
         """Run the hooks of a phase, up to the first that fails. Raises CtlError."""
+        pipeline = self._pipeline
         for hook in pipeline.hooks_of(phase, service):
-            report_progress(f"Running the hook {phase}{service and f' of {service}'}: {shlex.join(hook.command)}")
-            if hook.directory:
-                self._hooks.run(hook, {**self._environment(pipeline, service), **(variables or {})}, report_progress)
-            else:
-                self._run_in_containers(hook)
+            self._run_hook(pipeline, hook, variables or {})
+
+    def _run_hook(self, pipeline: Pipeline, hook: Hook, variables: Mapping[str, str], stdin: str = "") -> None:
+        owner = f" of {hook.service}" if hook.service else ""
+        report_progress(f"Running the hook {hook.phase}{owner}: {shlex.join(hook.command)}")
+        if hook.directory:
+            self._hooks.run(hook, {**self._environment(pipeline, hook.service), **variables}, report_progress, stdin)
+        else:
+            self._run_in_containers(hook)
 
     def _environment(self, pipeline: Pipeline, service: str) -> dict[str, str]:
         layout = self._context.layout
