@@ -1,0 +1,127 @@
+"""That helm renders the current subcharts, and which edits count as a change of a release."""
+
+import json
+import shutil
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+
+import pytest
+from support.dev_plans import write
+
+from knarr.ctl.client.helm.program import run_helm
+from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview
+from knarr.ctl.dev.project.charts import sources_of
+from knarr.ctl.dev.project.subcharts import refresh_subcharts
+from knarr.ctl.dev.targets.pods.helm.changes import hash_sources, renders_the_same
+from knarr.ctl.projects.progress import warn
+
+pytestmark = pytest.mark.needs("helm")
+RELEASE = Release(NO_CLUSTER, "default", "r", chart="top")
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    warn.cache_clear()
+
+
+def settings(name, **data):
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
+
+
+def chart(name, text="one", version="1.0.0", repository="", **needs):
+    dependencies = [
+        {"name": other, "version": wanted, "repository": repository or f"file://../{other}"}
+        for other, wanted in needs.items()
+    ]
+    metadata = {"apiVersion": "v2", "name": name, "version": version, "dependencies": dependencies}
+    write({f"{name}/Chart.yaml": json.dumps(metadata), f"{name}/templates/a.yaml": json.dumps(settings(name, k=text))})
+
+
+def rendered(may_change=True):
+    refresh_subcharts(Path("top"), may_change)
+    return {item["metadata"]["name"]: item["data"]["k"] for item in preview(RELEASE).objects}
+
+
+def archives():
+    return sorted(path.name for path in Path("top/charts").iterdir())
+
+
+def test_an_edit_in_a_nested_local_subchart_is_watched_and_rendered(capsys):
+    chart("top", middle="1.0.0")
+    chart("middle", leaf="*")
+    chart("leaf")
+    assert rendered()["leaf"] == "one"
+    before = hash_sources(RELEASE)
+    capsys.readouterr()
+    assert rendered()["leaf"] == "one"
+    assert (capsys.readouterr().err, hash_sources(RELEASE)) == ("", before)
+    chart("leaf", "two")
+    assert Path("leaf").resolve() in {path.parent for path in sources_of(RELEASE)}
+    assert hash_sources(RELEASE) != before
+    assert rendered(may_change=False)["leaf"] == "one"
+    assert "has an older leaf" in capsys.readouterr().err
+    assert rendered()["leaf"] == "two"
+
+
+def test_a_new_version_replaces_only_the_archives_of_that_subchart():
+    chart("top", part="*")
+    chart("part")
+    chart("part-extra")
+    run_helm(["package", "part-extra", "--destination=top/charts"], NO_CLUSTER)
+    rendered()
+    chart("part", "two", "2.0.0")
+    assert rendered() == {"top": "one", "part": "two", "part-extra": "one"}
+    assert archives() == ["part-2.0.0.tgz", "part-extra-1.0.0.tgz"]
+
+
+@pytest.fixture
+def repository(tmp_path):
+    """Has the versions 1.0.0 and 1.1.0 of the chart part."""
+    for version in ("1.0.0", "1.1.0"):
+        chart("part", version, version)
+        run_helm(["package", "part", "--destination=served"], NO_CLUSTER)
+    run_helm(["repo", "index", "served"], NO_CLUSTER)
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory="served")) as server:
+        (thread := Thread(target=server.serve_forever, args=(0.01,))).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+        thread.join()
+
+
+def test_a_downloaded_subchart_follows_its_version_or_a_warning_names_it(repository, capsys):
+    chart("top", repository=repository, part="1.0.0")
+    assert rendered()["part"] == "1.0.0"
+    old = Path("top/charts/part-1.0.0.tgz").read_bytes()
+    chart("top", repository=repository, part="^1.1.0")
+    assert rendered()["part"] == "1.1.0"
+    chart("top", repository=repository, part="*")
+    run_helm(["dependency", "update", "top"], NO_CLUSTER)
+    Path("top/charts/part-1.1.0.tgz").unlink()  # as if another developer had updated the lock file
+    Path("top/charts/part-1.0.0.tgz").write_bytes(old)
+    assert rendered()["part"] == "1.1.0"
+    assert "Warning" not in capsys.readouterr().err
+    shutil.rmtree("served")
+    chart("top", repository=repository, part="1.0.0")
+    assert rendered()["part"] == "1.1.0"
+    assert "lacks the requested version of part" in capsys.readouterr().err
+    chart("top")
+    assert "part" in rendered()
+    assert "part-1.1.0.tgz is still deployed" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("new", "again", "is_same"),
+    [
+        ({"a": "1", "random": "x"}, None, True),
+        ({"a": "1", "random": "y"}, {"a": "1", "random": "z"}, True),
+        ({"a": "1", "random": "deployed"}, None, True),
+        ({"a": "2", "random": "y"}, {"a": "2", "random": "z"}, False),
+        ({"random": "x"}, None, False),
+    ],
+)
+def test_only_generated_values_may_differ_in_an_unchanged_release(new, again, is_same):
+    old, deployed = [settings("a", a="1", random="x")], [settings("a", a="1", random="deployed")]
+    assert renders_the_same(old, [settings("a", **new)], deployed, lambda: [settings("a", **again)]) is is_same
