@@ -81,6 +81,10 @@ class GlobalFlags:
             raise result
         return result
 
+    def forget_resolved(self) -> None:
+        """Read the configuration again at its next use, because the command has changed it."""
+        self._resolved.clear()
+
     def heeds_kubeconfig_variable(self) -> bool:
         """Whether $KUBECONFIG is set, and no flag selects the cluster."""
         if not os.environ.get("KUBECONFIG") or vars(self).get("config"):

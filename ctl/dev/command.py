@@ -1,22 +1,24 @@
-"""The ``ctl dev`` command: its flags, and the check that the selected cluster is the local one."""
+"""The ``ctl dev`` command: its flags, the order of its steps, and the check that the cluster is the local one."""
 
 import errno
 import signal
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from functools import partial
 from hashlib import sha256
 from os import fsencode
 from os.path import abspath
 from pathlib import Path
 
-from knarr.control.client import Client
 from knarr.ctl.client.command import resolve_files
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
+from knarr.ctl.dev.first_run.cluster import needs_start, start_cluster
+from knarr.ctl.dev.first_run.interview import Interview
 from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.questions import UnansweredError
+from knarr.ctl.dev.prompts import has_terminal
 from knarr.ctl.dev.targets.origin import Origin, image_owner, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import fail
@@ -72,6 +74,11 @@ def dev(
     exec_service: str | None = cli.option(
         "--exec", metavar="SERVICE", help="Run the command that follows -- in this service, and exit with its code."
     ),
+    reset: str | None = cli.option(
+        "--reset", metavar="SERVICE", help="Delete the data of this service after asking, start it again, and exit."
+    ),
+    yes: bool = cli.option("-y", "--yes", help="With --reset: do not ask."),
+    ask: bool = cli.option("--ask", help="Forget your answers for this directory, and ask the questions again."),
     verbose: bool = cli.option("--verbose", help="Show the output of all builds, and each object that is applied."),
     dry_run: bool = cli.option(
         "--dry-run", help="Print what would be built, deployed, watched and forwarded, and why."
@@ -89,6 +96,8 @@ def dev(
     Dockerfiles. It prints URLs, logs and the cause of each failure. A change rebuilds the image, unless a rule in
     compose.yaml or skaffold.yaml syncs the file. The application keeps running after Ctrl-C.
 
+    It starts the cluster if necessary. In a terminal, it asks for what the project leaves open, and remembers that.
+
     With SERVICE names, it runs only those and their dependencies. In a terminal, press ? to list the keys.
 
     \b
@@ -97,6 +106,7 @@ def dev(
         ctl dev -f k8s/
         ctl dev -f chart/ --values dev.yaml --set replicaCount=2
         ctl dev --exec web -- python manage.py migrate
+        ctl dev --reset db
         ctl dev --down
     """
     if volumes and not down:
@@ -110,6 +120,13 @@ def dev(
         refuse_with("--exec", {"--take-over": take_over})
         if not services:
             fail(f"--exec needs a command, such as: ctl dev --exec {exec_service} -- sh")
+    if yes and reset is None:
+        fail("--yes needs --reset")
+    if reset is not None:
+        refuse_with("--reset", {"--down": down, "--exec": exec_service, "--dry-run": dry_run, "SERVICE": services})
+        refuse_with("--reset", {"--run-on": run_on, "--logs": logs, "--no-logs": no_logs, "--take-over": take_over})
+    if ask:
+        refuse_with("--ask", {"--down": down, "--exec": exec_service, "--reset": reset})
     if no_logs:
         refuse_with("--no-logs", {"--logs": logs})
     if "-" in files:
@@ -117,19 +134,27 @@ def dev(
     if output and not dry_run:
         fail("-o needs --dry-run")
     files = resolve_files(files, kustomization)
-    selection = Selection(files, images, profiles, services, values, settings, release, modules)
     if dry_run:
         refuse_with("--dry-run", {"--down": down, "--exec": exec_service, "--take-over": take_over})
-        return _print_plan(context, selection, run_on or "", as_json=bool(output))
+    if ask and not has_terminal():
+        fail("--ask needs a terminal")
+    names = services if exec_service is None else ()
+    typed = Selection(files, images, profiles, names, values, settings, release, modules)
+    interview = Interview(typed, context.namespace, ask, run_on or "")
+    if dry_run:
+        interview.complete(is_final=True)
+        return _print_plan(context, interview.selection, run_on or "", as_json=bool(output))
+    if not down and exec_service is None and reset is None:
+        _prepare(context, interview)
     _require_local_cluster(context)
     # SIGTERM needs the same cleanup as Ctrl-C. The dashboard's key q sends it too.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    client = context.client(blocking=True)
+    client, selection = context.client(blocking=True), interview.selection
     try:
         run_blocking(client.version())  # fail before the build if the cluster is stopped
         origin = Origin(Path.cwd(), context.current_namespace())
         arguments = ["-n", context.namespace] if context.namespace else []
-        arguments += replace(selection, services=()).arguments() if exec_service else selection.arguments()
+        arguments += typed.arguments() if down else selection.arguments()
         arguments += ["--run-on", run_on] if run_on else []
         arguments += ["--down"] if down else []
         objects = Objects(client, project_id(*origin), origin, arguments)
@@ -138,18 +163,43 @@ def dev(
 
             _settle_ownership(context, objects, origin, None, deploys=False)
             return run_in_service(context, client, origin, selection, exec_service, services)
+        if reset is not None:
+            from knarr.ctl.dev.reset.command import reset_service
+
+            _settle_ownership(context, objects, origin, None, deploys=False)
+            return reset_service(context, objects, origin, selection, reset, is_confirmed=yes)
         if down:
             _settle_ownership(context, objects, origin, take_over, deploys=False)
-            return _take_down(context, client, objects, origin, volumes, run_on)
+            return _take_down(context, objects, origin, selection, volumes, run_on)
         with _exclusive(context.layout.state_dir, objects.project):
-            from knarr.ctl.dev.session import Display, develop
-
             _settle_ownership(context, objects, origin, take_over, deploys=True)
-            develop(
-                context, client, objects, selection, run_on or "", Display(logs if logs or no_logs else None, verbose)
-            )
+            _develop(context, objects, interview, run_on or "", logs if logs or no_logs else None, verbose)
     finally:
         run_blocking(client.aclose())
+
+
+def _prepare(context: Context, interview: Interview) -> None:
+    """The questions come first, so that no cluster is started for a project that cannot run."""
+    is_stopped = needs_start(context)
+    if not is_stopped:
+        _require_local_cluster(context)
+    interview.complete(is_final=is_stopped)
+    if is_stopped:
+        start_cluster(context)
+
+
+def _develop(
+    context: Context, objects: Objects, interview: Interview, run_on: str, logs: Sequence[str] | None, verbose: bool
+) -> None:
+    """Some questions come up only with the cluster, such as those of a chart whose dependencies are then fetched."""
+    from knarr.ctl.dev.session import Display, develop
+
+    while True:
+        try:
+            return develop(context, objects.client, objects, interview.selection, run_on, Display(logs, verbose))
+        except UnansweredError as err:
+            if not interview.answer(err):
+                raise
 
 
 def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bool) -> None:
@@ -177,7 +227,7 @@ def _settle_ownership(context: Context, objects: Objects, origin: Origin, take_o
 
 
 def _take_down(
-    context: Context, client: Client, objects: Objects, origin: Origin, with_claims: bool, place: str | None
+    context: Context, objects: Objects, origin: Origin, selection: Selection, with_claims: bool, place: str | None
 ) -> None:
     """Delete the project in one ``place``, or in both."""
     from knarr.ctl.dev.display.web_status import WebStatus
@@ -186,9 +236,10 @@ def _take_down(
     from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
     from knarr.ctl.projects.watch.images import Images
 
+    client = objects.client
     WebStatus(client, objects.project, origin.namespace).delete()  # of a command that was killed
     engine = find_engine(context, origin)
-    was_on_engine = engine and place != PODS and engine.remove_all(find_project(Selection()), with_claims)
+    was_on_engine = engine and place != PODS and engine.remove_all(find_project(selection), with_claims)
     uninstall_releases = partial(uninstall, client, objects, context.layout.kubeconfig)
     was_on_pods = place != ENGINE and run_blocking(objects.delete_all(with_claims, uninstall_releases))
     if not was_on_engine and not was_on_pods:

@@ -12,11 +12,17 @@ from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker.engine import connect
 from knarr.ctl.client.docker.streams import execute
+from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
 from knarr.ctl.dev.plan.placement import Presence
 from knarr.ctl.dev.plan.plan import find_service
-from knarr.ctl.dev.project.application import load_compose_project
-from knarr.ctl.dev.project.choice import Selection
-from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
+from knarr.ctl.dev.project.choice import Selection, has_default_compose_file
+from knarr.ctl.dev.project.custom_kinds import any_custom_kind
+from knarr.ctl.dev.project.documents import PROJECT, containers_of, key_of, template_of
+from knarr.ctl.dev.project.startup import settle_files
+from knarr.ctl.dev.targets.copy_back.containers import in_pod, on_engine
+from knarr.ctl.dev.targets.copy_back.paths import SyncedPath, find_synced_paths
+from knarr.ctl.dev.targets.copy_back.transfer import copying_back
 from knarr.ctl.dev.targets.engine.resources import Resources
 from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.pods.tracker import main_container, workload_name
@@ -24,6 +30,7 @@ from knarr.ctl.lib.console.streams import exec_in
 from knarr.ctl.lib.errors import CtlError, Failure, fail
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
@@ -69,7 +76,10 @@ def presence_on_pods(client: Client, origin: Origin, project: Project) -> Presen
 def run_in_service(
     context: Context, client: Client, origin: Origin, selection: Selection, name: str, command: Sequence[str]
 ) -> None:
-    """Run a command in a running container of a service, with ctl's streams. Raises Failure with its exit code."""
+    """Run a command in a running container of a service, with ctl's streams. Raises Failure with its exit code.
+
+    What it generates below a synced path is copied to the host.
+    """
     tty = os.isatty(0) and os.isatty(1)
     pods = run_blocking(client.list(Pod, label_selector=f"{PROJECT}={project_id(*origin)}")).items
     pods = [pod for pod in pods if not pod.metadata.HasField("deletionTimestamp")]
@@ -87,17 +97,45 @@ def run_in_service(
     for container in containers:
         if engine and container.service == name and container.summary["State"] == "running":
             config = {"Cmd": [*command], "Tty": tty, "AttachStdin": True}
-            raise Failure(execute(engine.client, container.id, config))
+            with copying_back(on_engine(engine.client, container), _synced_paths(selection, project, name)):
+                code = execute(engine.client, container.id, config)
+            raise Failure(code)
     running = [pod for pod in pods if workload_name(pod) == name and _is_running(pod)]
     if not running:
         fail(f"the service {name} has no running container: 'ctl dev' starts it, or shows why it cannot")
     # During a rollout, the older pods still run the previous version.
     newest = max(running, key=lambda pod: pod.metadata.creationTimestamp.seconds)
 
-    async def run(client: Client) -> None:
-        raise Failure(await exec_in(client, newest, main_container(newest), [*command], True, tty))
+    codes: list[int] = []
 
-    run_in_loop(context, run)
+    async def run(client: Client) -> None:
+        codes.append(await exec_in(client, newest, main_container(newest), [*command], True, tty))
+
+    paths = _synced_paths(selection, project, name, main_container(newest))
+    with copying_back(in_pod(context, newest), paths):
+        run_in_loop(context, run)
+    raise Failure(codes[0])
+
+
+def _synced_paths(selection: Selection, project: Project | None, name: str, container: str = "") -> list[SyncedPath]:
+    """The synced paths of a Compose service, or of a workload's container."""
+    directory = Path.cwd()
+    try:
+        with redirect_stderr(io.StringIO()), any_custom_kind():
+            if project:
+                service = find_service(name, project.services)
+                return find_synced_paths(Application(project, [], is_converted=True), service)
+            selection, choice = settle_files(selection, directory, Release(NO_CLUSTER, "default"))
+            if not (choice.skaffold_file or choice.compose_files or has_default_compose_file(directory)):
+                return []  # no other file has sync rules
+            application = load_application(selection, directory, set())
+            templates = [template_of(item) for item in application.documents if key_of(item).name == name]
+            specs = [item for template in templates if template for item in containers_of(template)]
+            services = [application.service_of(item) for item in specs if item.get("name") == container]
+            return [path for service in services if service for path in find_synced_paths(application, service)]
+    except (CtlError, OSError) as err:
+        warn(f"generated files will not be copied to the host, because the project cannot be read: {err}")
+        return []
 
 
 def _is_running(pod: Pod) -> bool:

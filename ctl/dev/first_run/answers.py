@@ -1,0 +1,87 @@
+"""Stores the user's answers for a directory, in a private file outside the project.
+
+The file records the directory's identity, so that another project at the same path does not get its secrets.
+"""
+
+import json
+import os
+from dataclasses import asdict, dataclass, field
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+from knarr.ctl.dev.project.questions import Flag
+from knarr.ctl.dev.targets.origin import Origin
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.progress import warn
+from knarr.storage.files import replace_file
+
+VERSION = 1
+
+
+@dataclass
+class Choices:
+    """The answers for one command line. ``refused`` has the prompts of the offers that the user has turned down."""
+
+    flags: list[Flag] = field(default_factory=list)
+    refused: list[str] = field(default_factory=list)
+    chart_values: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass
+class Answers:
+    """``choices`` are by the flags that the user has typed, since other flags select another application."""
+
+    choices: dict[str, Choices] = field(default_factory=dict)
+    variables: dict[str, str] = field(default_factory=dict)
+
+
+def path_of(directory: Path) -> Path:
+    """The file with the answers for a directory."""
+    base = Path(os.environ.get("XDG_STATE_HOME", ""))
+    if not base.is_absolute():
+        base = Path(os.path.expanduser("~/.local/state"))  # noqa: PTH111 (Path may raise)
+    return base / "knarr" / "projects" / f"{sha256(os.fsencode(directory)).hexdigest()[:32]}.json"
+
+
+def read_answers(directory: Path) -> Answers:
+    """The stored answers, if there are any. Raises CtlError if a newer version has written them."""
+    path = path_of(directory)
+    if not os.path.isfile(path):  # noqa: PTH113 (it does not raise for a directory that cannot be searched)
+        return Answers()
+    try:
+        stored = json.loads(path.read_bytes())
+        if stored["version"] > VERSION:
+            fail(f"a newer version of knarr has written the answers in {path}: upgrade knarr, or delete that file")
+        if stored["directory"] != _identify(directory):
+            warn("the earlier answers for this path are not used, because another directory was there then")
+            return Answers()
+        choices = {key: _parse_choices(item) for key, item in stored["choices"].items()}
+        return Answers(choices, _parse_strings(stored["variables"]))
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        warn(f"the earlier answers in {path} cannot be read, and are not used: delete that file")
+        return Answers()
+
+
+def write_answers(directory: Path, answers: Answers) -> None:
+    """Replace the stored answers. A failure is only a warning, since this run has them."""
+    path = path_of(directory)
+    stored = {"version": VERSION, "directory": _identify(directory), **asdict(answers)}
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(path, json.dumps(stored, indent=2), 0o600, shared=True)
+    except OSError as err:
+        warn(f"cannot remember the answers in {path}: {err.strerror}. XDG_STATE_HOME chooses another directory")
+
+
+def _identify(directory: Path) -> str:
+    return Origin(directory, "").annotation()
+
+
+def _parse_choices(item: Any) -> Choices:
+    flags = [(str(flag), str(value)) for flag, value in item["flags"]]
+    return Choices(flags, [*map(str, item["refused"])], _parse_strings(item["chart_values"]))
+
+
+def _parse_strings(values: Any) -> dict[str, str]:
+    return {name: str(value) for name, value in values.items()}

@@ -1,0 +1,1 @@
+"""``ctl dev --reset``: deletes the data of one service, and starts it again."""

@@ -1,0 +1,61 @@
+"""Finds the service, shows what would be deleted, and asks before it does so."""
+
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev import prompts
+from knarr.ctl.dev.plan.plan import find_service
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.reset.decisions import plan_reset
+from knarr.ctl.dev.reset.engine import EngineService
+from knarr.ctl.dev.reset.pods import RESETTABLE, PodService
+from knarr.ctl.dev.targets.existing import find_engine, find_project
+from knarr.ctl.dev.targets.origin import Origin
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.progress import details_hidden, report_progress
+from knarr.rpc.blocking_client import run_blocking
+
+
+def reset_service(
+    context: Context, objects: Objects, origin: Origin, selection: Selection, name: str, is_confirmed: bool
+) -> None:
+    """Reset a service of the project. Raises CtlError, ApiError."""
+    reset(_find(context, objects, origin, selection, name), name, is_confirmed)
+
+
+def reset(service: EngineService | PodService, name: str, is_confirmed: bool) -> None:
+    """Ask unless it ``is_confirmed``, and then delete the service's data. Raises CtlError, ApiError."""
+    plan = plan_reset(service.find_volumes())
+    for volume, reason in plan.kept.items():
+        report_progress(f"Keeping {volume}: {reason}.")
+    if not plan.deleted:
+        fail(f"the service {name} has no volume that can be reset, so nothing was deleted")
+    question = f"all data of {name} in {', '.join(plan.deleted)}"
+    if not is_confirmed and not prompts.has_terminal():
+        fail(f"this would delete {question}: confirm that in a terminal, or add --yes")
+    if not is_confirmed and not prompts.confirm(f"Delete {question}?", default=False):
+        fail("nothing was deleted")
+    if plan_reset(service.find_volumes()) != plan:
+        fail(f"the volumes of {name} have changed meanwhile, so nothing was deleted: run the command again")
+    with details_hidden():
+        service.reset(plan.deleted)
+    report_progress(f"Deleted {question}. The service starts again; run your migrations, if it needs them.")
+
+
+def _find(
+    context: Context, objects: Objects, origin: Origin, selection: Selection, name: str
+) -> EngineService | PodService:
+    engine = find_engine(context, origin)
+    if engine and (containers := [item for item in engine.containers() if not item.is_one_off]):
+        name = find_service(name, {container.service for container in containers})
+        return EngineService(engine, [item for item in containers if item.service == name], find_project(selection))
+    own = [obj for obj, mark in run_blocking(objects.find_marked()) if mark.project == objects.project]
+    workloads = [obj for obj in own if isinstance(obj, RESETTABLE)]
+    if not workloads:
+        fail(
+            f"'ctl dev' has deployed no service from this directory in the namespace {origin.namespace}: start it first"
+        )
+    name = find_service(name, {obj.metadata.name for obj in workloads})
+    matches = [obj for obj in workloads if obj.metadata.name == name]
+    if len(matches) > 1:
+        fail(f"several workloads are named {name}: rename one, or delete all data with 'ctl dev --down --volumes'")
+    return PodService(objects, matches[0], own)

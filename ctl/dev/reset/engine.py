@@ -1,0 +1,70 @@
+"""Resets a service on the Compose engine. A volume cannot be removed while a container has it, so both are replaced."""
+
+from collections.abc import Collection, Sequence
+from typing import Any
+
+from knarr.containers.docker_responses import ContainerDetails
+from knarr.ctl.dev.reset.decisions import Volume
+from knarr.ctl.dev.targets.engine.resources import Resources
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.engine.containers import Container, remove_container, stop_container
+
+ENDPOINT_SETTINGS = ("Aliases", "IPAMConfig", "Links", "DriverOpts")
+
+
+class EngineService:
+    """The containers that the project has created for a service. ``project`` has their ``pre_stop`` hooks."""
+
+    def __init__(self, resources: Resources, containers: Sequence[Container], project: Project | None) -> None:
+        self._resources, self._client = resources, resources.client
+        self._containers, self._project = containers, project
+
+    def find_volumes(self) -> list[Volume]:
+        """Its volumes, and the directories of the host that it may write to."""
+        own = {container.id for container in self._containers}
+        others = [Container(item) for item in self._client.list_containers(all=True) if item["Id"] not in own]
+        stored = {item["Name"]: item for item in self._client.list_volumes()}
+        volumes = []
+        for mount in (mount for container in self._containers for mount in container.summary["Mounts"]):
+            if name := mount.get("Name"):
+                users = [other.name for other in others if name in _volume_names(other)]
+                # A volume with a device is only a view of the user's directory or disk.
+                is_own = self._resources.owns(stored[name]["Labels"]) and not stored[name].get("Options")
+                volumes.append(Volume(_describe(name), is_own, users))
+            elif mount["Type"] == "bind" and mount["RW"]:
+                volumes.append(Volume(f"the host's {mount['Source']}", is_own=False))
+        return volumes
+
+    def reset(self, names: Collection[str]) -> None:
+        """Replace these volumes of ``find_volumes``."""
+        client = self._client
+        volumes = [item for item in client.list_volumes() if _describe(item["Name"]) in names]
+        bodies = {container.name: _copy_of(client.inspect_container(container.path)) for container in self._containers}
+        for container in self._containers:
+            stop_container(client, container, None, self._project)
+            remove_container(client, container)
+        for volume in volumes:
+            client.delete(f"/volumes/{volume['Name']}")
+            client.create("/volumes/create", {"Name": volume["Name"], "Labels": volume["Labels"]})
+        for name, body in bodies.items():
+            created = client.create("/containers/create", body, name=name)
+            client.post(f"/containers/{created['Id']}/start")
+
+
+def _describe(volume: str) -> str:
+    return f"volume {volume}"
+
+
+def _volume_names(container: Container) -> set[str]:
+    return {mount.get("Name", "") for mount in container.summary["Mounts"]}
+
+
+def _copy_of(details: ContainerDetails) -> dict[str, Any]:
+    """The request that creates a container like this one."""
+    networks: dict[str, Any] = {**(details["NetworkSettings"].get("Networks") or {})}
+    endpoints = {name: {key: item.get(key) for key in ENDPOINT_SETTINGS} for name, item in networks.items()}
+    return {
+        **details["Config"],
+        "HostConfig": details["HostConfig"],
+        "NetworkingConfig": {"EndpointsConfig": endpoints},
+    }

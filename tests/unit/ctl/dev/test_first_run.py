@@ -1,0 +1,252 @@
+"""The questions of ``ctl dev``: what it asks in a terminal, remembers, and lists without one."""
+
+import io
+import json
+import shutil
+import stat
+import sys
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+from support.dev_plans import deployed, plan_of, pod, write
+
+from knarr.ctl.dev import prompts
+from knarr.ctl.dev.first_run.answers import path_of
+from knarr.ctl.dev.first_run.interview import Interview, create_file
+from knarr.ctl.dev.project.application import load_application, load_compose_project
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.examples import ask_to_create, find_example
+from knarr.ctl.lib.errors import CtlError
+
+PULLED = "services: {web: {image: me/shop}, db: {image: postgres}}"
+SECRET = "services: {web: {image: a, environment: {A: '${DB_PASSWORD:?}'}}}"
+CHART = {
+    "chart/Chart.yaml": "{apiVersion: v2, name: shop, version: 1.0.0}",
+    "chart/templates/a.yaml": pod("web", "IMAGE").replace("IMAGE", "{{ .Values.image.repository }}:1"),
+    "chart/values.yaml": "image: {repository: shop}",
+}
+
+
+@pytest.fixture(autouse=True)
+def shop(tmp_path, monkeypatch):
+    (tmp_path / "shop").mkdir()
+    monkeypatch.chdir(tmp_path / "shop")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    return tmp_path / "shop"
+
+
+@pytest.fixture
+def run(monkeypatch, shop):
+    """Run the questions with these lines as the input, which must all be read. None stands for no terminal."""
+
+    def run(lines, asks_again=False, **flags):
+        monkeypatch.chdir(shop)
+        monkeypatch.setattr(prompts, "has_terminal", lambda: lines is not None)
+        monkeypatch.setattr(prompts, "_without_echo", nullcontext)
+        monkeypatch.setattr(sys, "stdin", io.StringIO("".join(f"{line}\n" for line in lines or ())))
+        interview = Interview(Selection(**flags), None, asks_again)
+        interview.complete(is_final=True)
+        assert not sys.stdin.read()
+        return interview.selection
+
+    return run
+
+
+def builds(selection):
+    services = load_application(selection, Path.cwd(), set()).project.services
+    return sorted(name for name, service in services.items() if "build" in service)
+
+
+@pytest.mark.parametrize(
+    ("files", "lines", "command", "built"),
+    [
+        ({"docker/a.yml": PULLED, "docker/b.yml": PULLED}, ["7", "2"], "ctl dev -f docker/b.yml", []),
+        (
+            {"compose.yml": "services: {a: {image: a, profiles: [x]}, b: {build: ., profiles: [y]}}"},
+            ["2"],
+            "ctl dev --profile y",
+            ["b"],
+        ),
+        ({"Dockerfile": "", "a.yaml": pod("a", "x", "y")}, ["2"], "ctl dev --image y=Dockerfile", ["y"]),
+        (
+            {"k8s/a.yaml": pod("a", "x", "y"), "front/Dockerfile": "", "back/Dockerfile": ""},
+            ["1", "2"],
+            "ctl dev --image x=back/Dockerfile --image y=front/Dockerfile",
+            ["x", "y"],
+        ),
+        (
+            {"k8s/a.yaml": pod("a", "api", "y"), "api/Dockerfile": "", "front/Dockerfile": ""},
+            [""],
+            "ctl dev --image api=api/Dockerfile --image y=front/Dockerfile",
+            ["api", "y"],
+        ),
+        ({"compose.yml": PULLED, "Dockerfile": ""}, [""], "ctl dev --image me/shop=Dockerfile", ["web"]),
+        (
+            {"compose.yml": PULLED, "docker-compose.dev.yml": "services: {web: {build: .}}"},
+            [""],
+            "ctl dev -f compose.yml -f docker-compose.dev.yml",
+            ["web"],
+        ),
+        (
+            {"compose.yml": "services: {web: {build: .}}", "compose.dev.yml": "services: {web: {command: a}}"},
+            [""],
+            "ctl dev -f compose.yml -f compose.dev.yml",
+            ["web"],
+        ),
+        (
+            {"a/k8s/a.yaml": pod("a"), "a/Dockerfile": "", "b/k8s/a.yaml": pod("a"), "b/Dockerfile": ""},
+            ["2"],
+            "cd b && ctl dev -f k8s",
+            ["a"],
+        ),
+    ],
+)
+def test_an_answer_is_applied_printed_and_remembered(run, capsys, files, lines, command, built):
+    write(files)
+    assert builds(run(lines)) == built
+    assert f"The same without questions: {command}\n" in capsys.readouterr().err
+    for later in ([], None):
+        assert builds(run(later)) == built
+        assert command in capsys.readouterr().err
+
+
+def test_a_project_that_needs_nothing_gets_no_question_and_no_file(run, capsys, shop):
+    write({"compose.yml": "services: {web: {build: ., command: '${OPTIONAL}'}}", "Dockerfile": ""})
+    run([])
+    assert not capsys.readouterr().err and not path_of(shop).exists()
+
+
+@pytest.mark.parametrize(("mounted", "is_offered"), [("src/app.py", False), ("src/nginx.conf", True)])
+def test_it_says_first_that_no_service_runs_the_checkout(run, capsys, mounted, is_offered):
+    write({"compose.yml": "services: {web: {image: me/shop, volumes: ['./src:/app']}}", mounted: "", "Dockerfile": ""})
+    run(None)
+    message = capsys.readouterr().err
+    assert message.startswith("No service would run the code") == ("--image me/shop=" in message) == is_offered
+
+
+def test_a_refused_offer_is_made_again_only_on_request(run):
+    write({"compose.yml": PULLED, "Dockerfile": ""})
+    assert builds(run(["2"])) == builds(run([])) == []
+    assert builds(run(["1"], asks_again=True)) == ["web"]
+
+
+def test_answers_do_not_apply_to_other_flags(run):
+    write({"docker/a.yml": PULLED, "docker/b.yml": PULLED})
+    run(["1"])
+    assert run([], files=["docker/b.yml"]).files == ["docker/b.yml"]
+
+
+def test_a_variable_is_private_and_has_the_lowest_precedence(run, capsys, shop):
+    def value():
+        return load_compose_project(run([]), shop, set()).services["web"]["environment"]["A"]
+
+    write({"compose.yml": SECRET})
+    run(["hunter 2$x"])
+    assert value() == "hunter 2$x"
+    message = capsys.readouterr().err
+    assert "DB_PASSWORD=... ctl dev" in message and "hunter" not in message
+    assert stat.S_IMODE(path_of(shop).stat().st_mode) == 0o600 and [*shop.iterdir()] == [shop / "compose.yml"]
+    write({".env": "\ufeffDB_PASSWORD=mine\r\n"})
+    assert value() == "mine"
+
+
+def test_another_directory_at_the_same_path_gets_no_answers(run, shop):
+    write({"compose.yml": SECRET})
+    run(["hunter2"])
+    shutil.copytree(shop.rename(shop.with_name("old")), shop)
+    with pytest.raises(CtlError, match="DB_PASSWORD"):
+        run(None)
+
+
+@pytest.mark.parametrize(("text", "message"), [("{", "DB_PASSWORD"), ('{"version": 2}', "a newer version of knarr")])
+def test_unreadable_answers_are_not_used(run, shop, text, message):
+    write({"compose.yml": SECRET, str(path_of(shop)): text})
+    with pytest.raises(CtlError, match=message):
+        run(None)
+
+
+def test_one_message_lists_everything_that_is_missing(run):
+    web = {"image": "a", "env_file": ["web.env", "db.env"], "ports": ["${PORT}:${PORT}"], "command": "${OPTIONAL}"}
+    web["environment"] = {"A": "${FIRST:?ask Ann}", "B": "${SECOND?}", "C": "${IN_EXAMPLE:?}"}
+    write({"compose.yml": json.dumps({"services": {"web": web}}), "env-example": "IN_EXAMPLE=1", "web.env.dist": ""})
+    with pytest.raises(CtlError) as error:
+        run(None)
+    remedies = ["cp env-example .env", "cp web.env.dist web.env", "touch db.env", "FIRST", "SECOND", "PORT"]
+    lines = str(error.value).splitlines()[1:]
+    assert [next(remedy for remedy in remedies if remedy in line) for line in lines] == remedies
+
+
+@pytest.mark.parametrize(("lines", "value", "is_copied"), [([""], "example", True), (["n", "typed"], "typed", False)])
+def test_an_example_is_copied_only_with_consent(run, shop, lines, value, is_copied):
+    write({"compose.yml": SECRET, ".env.example": "DB_PASSWORD=example"})
+    project = load_compose_project(run(lines), shop, set())
+    assert project.services["web"]["environment"]["A"] == value and (shop / ".env").exists() == is_copied
+
+
+def test_a_copy_never_replaces_a_file(shop):
+    write({".env.example": "theirs"})
+    question = ask_to_create(shop / ".env")
+    write({".env": "mine"})
+    create_file(question)
+    assert (shop / ".env").read_text() == "mine"
+
+
+@pytest.mark.parametrize(
+    ("name", "others", "example"),
+    [
+        (".env", "env-example-document .example.env .env.test", ".example.env"),
+        (".env", ".env.dev .env.local.example .env.sample", ".env.sample"),
+        (".env", ".env.development .envrc", ".env.development"),
+        (".env.dev", ".env.dev-sample .env.example", ".env.dev-sample"),
+        (".env.local", ".env.example", ".env.example"),
+        (".env", ".env.production.example db.env.example", None),
+        ("db.env", ".env.example", None),
+    ],
+)
+def test_an_example_may_have_any_usual_name(shop, name, others, example):
+    write(dict.fromkeys(others.split(), ""))
+    assert find_example(shop / name) == (example and shop / example)
+
+
+@pytest.mark.parametrize(
+    ("compose", "reason"),
+    [
+        ("services: {web: {build: ., image: web, env_file: .env}}", "Compose"),
+        ("services: {web: {build: ., image: web, environment: ['A=${A:?}']}}", "Compose"),
+        ("services: {web: {build: {context: ., args: ['A=${A:?}']}, image: web}}", "only image"),
+        ("services: [", "only image"),
+    ],
+)
+def test_a_compose_file_does_not_block_manifests(compose, reason):
+    plan = plan_of({"compose.yml": compose, "k8s/a.yaml": pod("web"), "Dockerfile": ""}, files=["k8s"])
+    assert reason in plan["build"][0]["reason"]
+    assert any("is not used for the builds" in line for line in plan["messages"]) == (reason != "Compose")
+
+
+def test_only_the_selected_services_need_their_env_files():
+    files = {"compose.yml": "services: {a: {image: a}, b: {image: b, env_file: b.env}, c: {image: c, depends_on: [b]}}"}
+    assert "a" in deployed(plan_of(files, services=["a"]))
+    with pytest.raises(CtlError, match=r"b\.env is missing"):
+        plan_of({}, services=["c"])
+
+
+@pytest.mark.parametrize("image", ["<REGISTRY>/<NAME>:1", "${IMAGE}", "YOUR_NAME/app:{{TAG}}"])
+def test_a_placeholder_is_replaced_by_a_build_or_refused(image):
+    with pytest.raises(CtlError, match="is a placeholder"):
+        plan_of({"k8s/a.yaml": pod("a", image)})
+    plan = plan_of({"Dockerfile": ""})
+    assert plan["deploy"][0]["images"] == ["shop:dev"] and "is a placeholder" in plan["messages"][0]
+
+
+@pytest.mark.needs("helm")
+def test_a_chart_asks_for_its_placeholder_and_its_required_values(run, capsys):
+    required = [f'{key}: {{{{ required "set it" .Values.db.{key} | quote }}}}' for key in ("password", "user")]
+    template = "\n  ".join(["apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata:", *required])
+    values = "{image: {repository: <REGISTRY>/<NAME>}, db: {}}"
+    write(CHART | {"chart/values.yaml": values, "chart/templates/b.yaml": template, "Dockerfile": ""})
+    with pytest.raises(CtlError, match=r"(?s)--set db\.password=VALUE.*--set db\.user=VALUE"):
+        run(None)
+    documents = load_application(run(["1,2\\", "007", ""]), Path.cwd(), set()).documents
+    assert documents[0]["data"] == {"password": "1,2\\", "user": "007"}
+    assert "ctl dev --set image.repository=shop --set db.password=... --set db.user=...\n" in capsys.readouterr().err
