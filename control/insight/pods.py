@@ -8,6 +8,7 @@ import re
 from knarr.control.api import meta
 from knarr.control.api.formats import times
 from knarr.control.api.pods import crash_loops, resources
+from knarr.control.api.pods.waiting import start_failure
 from knarr.control.insight import (
     configuration,
     container_failures,
@@ -38,9 +39,6 @@ from knarr.control.insight.scheduling import Placement
 from knarr.control.insight.start_failures import why_stuck
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
-
-NORMAL_WAITING_REASONS = (*progress.NORMAL_WAITING_REASONS, "CrashLoopBackOff")
-"""The reasons of a waiting container that do not indicate a failure to start."""
 
 
 def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
@@ -119,8 +117,9 @@ def _explain_not_running(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse 
     if pod.status.phase in ("", "Pending") and (finding := pinned_claim(pod, cluster)):
         return build_response(pod, f"{_name(pod)} cannot start: {finding[0]}.", steps=finding[1])
     for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
-        if status.state.waiting.reason not in NORMAL_WAITING_REASONS:
-            return why_stuck(pod, status.name, status.state.waiting.reason, status.state.waiting.message, cluster)
+        failure = start_failure(status.state.waiting)
+        if failure not in ("", "CrashLoopBackOff"):
+            return why_stuck(pod, status.name, failure, status.state.waiting.message, cluster)
         if status.state.terminated.reason == "ContainerStatusUnknown":
             return _explain_missing_container(pod)
         if crash_loops.is_crash_looping(pod, status, cluster.now, _has_backed_off(pod, status, cluster)):

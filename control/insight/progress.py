@@ -10,6 +10,7 @@ from typing import Any
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import from_labels
 from knarr.control.api.meta import ApiObject
+from knarr.control.api.pods.waiting import start_failure
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.endpoints import selected_pods
 from knarr.control.insight.formatting import Step, build_response, kind_name, namespace_flag, sentence
@@ -24,7 +25,6 @@ REACTION_S = 10
 """How long a controller may take to act on a change, and a program without a probe to open its port."""
 START_S = 60
 """How long a pod may take to start its containers, and the most that a readiness probe is given after its delay."""
-NORMAL_WAITING_REASONS = ("", "ContainerCreating", "PodInitializing")
 
 
 def report(
@@ -124,5 +124,5 @@ def _is_starting(pod: core.Pod, cluster: ClusterView) -> bool:
     if meta.pod_is_ready(pod):
         return may_open_port(pod, cluster)
     statuses = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
-    has_failed = any(item.restartCount or item.state.waiting.reason not in NORMAL_WAITING_REASONS for item in statuses)
+    has_failed = any(item.restartCount or start_failure(item.state.waiting) for item in statuses)
     return is_new(pod, cluster, START_S if pod.spec.nodeName else REACTION_S) and not has_failed

@@ -115,6 +115,11 @@ def _runs_as_root(stuck: PodSubject) -> Finding:
     return "it sets runAsNonRoot, but its image runs as root", [step]
 
 
+def _root_requested(stuck: PodSubject) -> Finding:
+    step = stuck.patch({"securityContext": {"runAsUser": 1000}}, "run it as another user")
+    return "it sets runAsNonRoot, but also runAsUser 0, which is root", [step]
+
+
 def _named_user(stuck: PodSubject) -> Finding:
     step = stuck.patch({"securityContext": {"runAsUser": 1000}}, "set the numeric ID of the image's user")
     return "it sets runAsNonRoot, which cannot be verified because the image's USER is a name, not a number", [step]
@@ -212,6 +217,7 @@ CAUSES: tuple[tuple[str, Callable[..., Finding]], ...] = (
     (r"ImagePull.*(?<!host )not found", _unknown_image),
     (r"ImagePull", _failed_pull),
     (r"runAsNonRoot and image will run as root", _runs_as_root),
+    (r"runAsUser breaks non-root policy", _root_requested),
     (r"runAsNonRoot and image has non-numeric user", _named_user),
     (rf'(configmap|secret) "({NAME})" not found', _missing_config),
     (rf"couldn't find key (\S+) in (configmap|secret) {NAME}/({NAME})", _missing_key),

@@ -8,6 +8,7 @@ from typing import Any
 
 from knarr.control.api import meta
 from knarr.control.api.meta import ApiObject
+from knarr.control.api.pods.waiting import start_failure
 from knarr.control.api.printers.pods import status_of
 from knarr.control.api.storage import claims
 from knarr.control.controllers.workloads.deployment_plan import newest
@@ -191,7 +192,8 @@ def _least_healthy_pod(pods: Iterable[core.Pod]) -> core.Pod:
     """The pod that best shows a failure: the newest one, preferring pods that are neither starting nor finished."""
 
     def rank(pod: core.Pod) -> tuple[bool, bool, int]:
-        is_starting = status_of(pod) in ("ContainerCreating", "PodInitializing")
+        is_blocked = any(start_failure(status.state.waiting) for status in pod.status.containerStatuses)
+        is_starting = status_of(pod) in ("ContainerCreating", "PodInitializing") and not is_blocked
         return not is_starting, not meta.pod_is_finished(pod), pod.metadata.creationTimestamp.seconds
 
     return max(pods, key=rank)

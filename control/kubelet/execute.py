@@ -7,16 +7,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from knarr.concurrency.tasks import in_thread
 from knarr.containers import id_sharing
 from knarr.containers.stop_plan import MIN_GRACE_S
 from knarr.control.api.pods.resources import has_pod_level
-from knarr.control.api.storage import claims
 from knarr.control.client import errors
 from knarr.control.kubelet import userns
-from knarr.control.kubelet.authorizer_lag import when_authorized
 from knarr.control.kubelet.cri.images import Backoffs, Image, credentials
 from knarr.control.kubelet.decisions import keep_id, qos
 from knarr.control.kubelet.decisions.actions import (
@@ -38,6 +35,7 @@ from knarr.control.kubelet.decisions.cri_config import (
     container_config,
     hostname_of,
     log_directory,
+    omitted_servers,
     sandbox_config,
     subpath_of,
     volume_path,
@@ -46,14 +44,14 @@ from knarr.control.kubelet.decisions.cri_config import (
 from knarr.control.kubelet.decisions.env import ConfigError, Sources, environment
 from knarr.control.kubelet.decisions.plan import grace_of
 from knarr.control.kubelet.decisions.resize import with_actual_pod_resources, with_actual_resources
+from knarr.control.kubelet.fetching import fetch
 from knarr.control.kubelet.logs.paths import link_log, link_name, remove_log
+from knarr.control.kubelet.pod_volumes import PodVolumes
 from knarr.control.kubelet.probing.hooks import HookFailed, describe_pre_stop, run_hook
 from knarr.control.kubelet.resizing import limit_pod, resize_container, resize_pod
 from knarr.control.kubelet.shared_state import PodState
-from knarr.control.kubelet.storage import exclusive, nfs
 from knarr.control.kubelet.storage.envfiles import read_env_files
-from knarr.control.kubelet.storage.volumes import referenced_objects, refuse_block_volumes
-from knarr.control.kubelet.tokens import Tokens
+from knarr.control.kubelet.storage.projection import objects_of_variables
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -70,15 +68,14 @@ class Executor:
 
     def __init__(self, subject: PodState) -> None:
         self.subject, self.services = subject, subject.services
+        self.volumes = PodVolumes(subject)
         self._prefetched: set[str] = set()
         self._hooked: set[str] = set()
         self._stopped: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)  # by container id
-        self._tokens = Tokens(self.services)
         self._backoffs: Backoffs = {}
-        self._mounting = asyncio.Lock()  # containers are prepared in parallel
 
     async def execute(self, action: Action) -> None:
-        """Execute ``action``. Raises RuntimeCallError, ImagePullError, ConfigError, ApiError, OSError."""
+        """Execute ``action``. Raises RuntimeCallError, ImagePullError, MountError, ConfigError, ApiError, OSError."""
         match action:
             case RunSandbox():
                 await self._run_sandbox(action)
@@ -121,7 +118,10 @@ class Executor:
         if userns.is_requested(pod):
             userns.require_support(await self._features(pod), handler)
             userns.allocate(self._pod_dir())
+        await self.volumes.mount(pod)
         config = sandbox_config(pod, action.attempt, node, userns.namespace_of(self._pod_dir()))
+        if warning := omitted_servers(pod, node.dns):
+            self.subject.event("Warning", "DNSConfigForming", warning)
         if node.dns.missing and not (config.dns_config.servers or (pod.spec.hostNetwork and node.dns.shared)):
             self.subject.event("Warning", "DNSConfigForming", node.dns.missing)
         await in_thread(Path(config.log_directory).mkdir, parents=True, exist_ok=True)
@@ -181,7 +181,10 @@ class Executor:
 
     async def _create(self, pod: core.Pod, spec: core.Container, action: StartContainer) -> str:
         image, node = await self._image(pod, spec), self.services.node_now()
-        sources, images = await self._sources(pod), await self._image_volumes(pod, spec)
+        runtime = self.subject.runtime
+        # The volumes of the first container were set up a moment ago, with the sandbox.
+        await self.volumes.mount(pod, spec, update=runtime is not None and bool(runtime.containers))
+        sources, images = await self._sources(pod, spec), await self._image_volumes(pod, spec)
         inputs = await in_thread(self._inputs, pod, spec, action.attempt, image, sources, images, node)
         if self.services.devices is not None:
             inputs = replace(inputs, devices=await self.services.devices.of(pod, spec))
@@ -195,9 +198,8 @@ class Executor:
         config = container_config(pod, spec, action.attempt, action.backoff_s, node, inputs)
         if PRIVILEGES.has_subordinate_ids:
             claims_root = self.services.volumes.root.parent.absolute() / "claims"
-            sharing = keep_id.sharing(pod, spec, inputs.volumes, sources.claimed, claims_root)
+            sharing = keep_id.sharing(pod, spec, inputs.volumes, self.volumes.claimed, claims_root)
             config.annotations[id_sharing.ANNOTATION] = sharing.encode()
-        runtime = self.subject.runtime
         attempt = runtime.sandbox.attempt if runtime is not None and runtime.sandbox is not None else 0
         sandbox = sandbox_config(pod, attempt, node, inputs.userns)
         request = cri.CreateContainerRequest(pod_sandbox_id=action.sandbox_id, config=config, sandbox_config=sandbox)
@@ -223,19 +225,16 @@ class Executor:
         images: Mapping[str, cri.ImageSpec],
         node: Node,
     ) -> Inputs:
-        """Prepare the container's files, volumes and environment. Runs in a thread, since it blocks on the disk."""
+        """Prepare the container's files, sub-paths and environment. Runs in a thread, since it blocks on the disk."""
         volumes = self.services.volumes
         Path(log_directory(pod, self.services.node), spec.name).mkdir(parents=True, exist_ok=True)
-        mounts = []
-        if not pod.spec.hostNetwork or pod.spec.hostAliases:
-            hosts = volumes.hosts_file(pod, hostname_of(pod), sources.pod_ips, node.dns.domain)
-            mounts.append(cri.Mount(container_path="/etc/hosts", host_path=str(hosts)))
+        hosts = volumes.hosts_file(pod, hostname_of(pod), sources.pod_ips, node.dns.domain)
+        mounts = [cri.Mount(container_path="/etc/hosts", host_path=str(hosts))]
         message = volumes.message_file(pod, spec.name, attempt)
         target = spec.terminationMessagePath or "/dev/termination-log"
         mounts.append(cri.Mount(container_path=target, host_path=str(message)))
-        paths = volumes.mount(pod, sources)
+        paths = self.subject.volume_paths.copy()
         variables = environment(pod, spec, replace(sources, env_files=read_env_files(spec, paths)))
-        self.subject.volume_paths = paths
         subpaths = {
             index: str(volumes.subpath(pod, spec.name, index, volume_path(mount, paths), path))
             for index, mount in enumerate(spec.volumeMounts)
@@ -255,7 +254,7 @@ class Executor:
         )
 
     def _target_of(self, pod: core.Pod, spec: core.Container) -> str:
-        """The id of the container whose processes an ephemeral container sees, or "". Raises ConfigError."""
+        """The id of the container whose processes an ephemeral container sees, or "". Raises ConfigError, OSError."""
         added = (
             container
             for container in pod.spec.ephemeralContainers
@@ -264,8 +263,10 @@ class Executor:
         if not (name := next((container.targetContainerName for container in added), "")):
             return ""
         target = self.subject.runtime.newest(name) if self.subject.runtime is not None else None
-        if target is None or not target.running:
+        if target is None:
             raise ConfigError(f'target container "{name}" is not running')
+        if not target.running:  # with Kubernetes, the runtime reports this as a CreateContainerError
+            raise OSError(f'target container "{name}" is not running')
         return target.id
 
     async def _stop(self, action: StopContainer) -> None:
@@ -332,9 +333,10 @@ class Executor:
     async def _prefetch(self, name: str) -> None:
         spec = self._spec(name)
         auths = credentials(spec.image, await self._pull_secrets(self._pod()))
-        self._prefetched.add(name)
 
         def record_event(type_: str, reason: str, message: str) -> None:
+            if reason == "Pulled":
+                self._prefetched.add(name)
             self.subject.event(type_, reason, message, name)
 
         await self.services.images.prefetch(spec, auths, record_event, self._backoffs)
@@ -362,7 +364,7 @@ class Executor:
 
     async def _pull_secrets(self, pod: core.Pod) -> list[core.Secret]:
         names = {reference.name for reference in pod.spec.imagePullSecrets if reference.name}
-        secrets = await self._fetch(core.Secret, names, pod.metadata.namespace)
+        secrets = await fetch(self.services.client, core.Secret, names, pod.metadata.namespace)
         if missing := ", ".join(name for name, secret in secrets.items() if secret is None):
             message = (
                 f"Unable to retrieve some image pull secrets ({missing}); attempting to pull the image may not succeed."
@@ -372,61 +374,13 @@ class Executor:
 
     # -- the API -------------------------------------------------------------------------------------------------
 
-    async def refresh_volumes(self) -> None:
-        """Update the files of mounted ConfigMaps, Secrets and tokens. Raises ConfigError, ApiError, OSError."""
-        pod = self._pod()
-        sources = await self._sources(pod, is_running=True)
-        self.subject.volume_paths = await in_thread(self.services.volumes.mount, pod, sources)
-
-    async def _sources(self, pod: core.Pod, is_running: bool = False) -> Sources:
-        """Fetch the objects that the pod refers to, and mount its shared volumes."""
-        maps, secrets = referenced_objects(pod)
-        fetched_maps, fetched_secrets, claimed, tokens = await asyncio.gather(
-            self._fetch(core.ConfigMap, maps, pod.metadata.namespace),
-            self._fetch(core.Secret, secrets, pod.metadata.namespace),
-            self._claimed_volumes(pod),
-            self._tokens.of(pod),
-        )
-        if not is_running:
-            refuse_block_volumes(pod, claimed)
-        if (taken := exclusive.acquire(self._pod_dir(), claimed.values())) and not is_running:
-            raise ConfigError(
-                f"volume {taken} uses the ReadWriteOncePod access mode and is already in use by another pod"
-            )
-        node, mounter = self.services.node, self.services.mounter
-        async with self._mounting:
-            shares = await nfs.mount(pod, claimed, self._pod_dir() / "volumes")
-        return Sources(
-            mounted=shares | (await mounter.mount(pod, claimed) if mounter is not None else {}),
-            config_maps=fetched_maps,
-            secrets=fetched_secrets,
-            claimed=claimed,
-            tokens=tokens,
-            services=self.services.service_list(),
-            host_ip=node.ip,
-            node_name=node.name,
-            keeps_id=node.keeps_id,
-            pod_ips=self.subject.ips,
-            allocatable=self.services.allocatable,
-        )
-
-    async def _claimed_volumes(self, pod: core.Pod) -> dict[str, core.PersistentVolume | None]:
-        """The PersistentVolumes of the pod's claims, by claim name."""
-        claimed = await self._fetch(core.PersistentVolumeClaim, set(claims.used_by(pod)), pod.metadata.namespace)
-        usable = {name: claim for name, claim in claimed.items() if claim and not claims.ownership_error(pod, claim)}
-        bound = {name: claim.spec.volumeName for name, claim in usable.items() if claims.is_bound(claim)}
-        volumes = await self._fetch(core.PersistentVolume, set(bound.values()), "")
-        return {name: volumes.get(bound.get(name, "")) for name in claimed}
-
-    async def _fetch(self, cls: type[Any], names: set[str], namespace: str) -> dict[str, Any]:
-        async def fetch_one(name: str) -> Any:
-            try:
-                return await when_authorized(lambda: self.services.client.get(cls, name, namespace=namespace))
-            except errors.NotFound:
-                return None
-
-        ordered = sorted(names)
-        return dict(zip(ordered, await asyncio.gather(*(fetch_one(name) for name in ordered)), strict=True))
+    async def _sources(self, pod: core.Pod, spec: core.Container) -> Sources:
+        """Fetch the objects that the container's variables refer to."""
+        client, namespace = self.services.client, pod.metadata.namespace
+        map_names, secret_names = objects_of_variables([spec])
+        maps = await fetch(client, core.ConfigMap, map_names, namespace)
+        secrets = await fetch(client, core.Secret, secret_names, namespace)
+        return replace(self.subject.sources(), config_maps=maps, secrets=secrets, services=self.services.service_list())
 
     async def _finish(self) -> None:
         pod = self._pod()

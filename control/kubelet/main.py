@@ -37,7 +37,7 @@ from knarr.control.kubelet.kubelet import Kubelet
 from knarr.control.kubelet.node.apiservers import follow
 from knarr.control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
 from knarr.control.kubelet.node.machine import parse_capacity, read_machine, with_capacity
-from knarr.control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter
+from knarr.control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter, allocatable_of
 from knarr.control.kubelet.probing.http import Http
 from knarr.control.kubelet.shared_state import Services
 from knarr.control.kubelet.storage.csi.mounter import Mounter
@@ -258,7 +258,7 @@ async def services(
                     service_list=informer.list,
                     runtime_name=version.runtime_name,
                     dead=settings.dead,
-                    allocatable={"cpu": str(machine.cpus), "memory": str(machine.memory_bytes)},
+                    allocatable=allocatable_of(machine),
                 ),
                 informer,
             )

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from knarr.control.api.defaults import set_defaults
+from knarr.control.api.pods.references import containers_of
 from knarr.control.api.pods.staticpods import HASH, SOURCE
 from knarr.control.api.serialization.decode import DecodeError, from_json
 from knarr.control.api.serialization.documents import yaml_documents
 from knarr.control.api.storage import claims
 from knarr.control.api.validation import validate
-from knarr.control.kubelet.storage.volumes import referenced_objects
+from knarr.control.kubelet.storage.projection import objects_of_variables, objects_of_volumes
 from knarr.formats.text import decode_text
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -68,7 +69,10 @@ def static_pod(text: str, path: str, node: str) -> core.Pod:
 
 def _references(pod: core.Pod) -> Iterator[str]:
     """The pod's references to API objects. A static pod must be able to start without the API server."""
-    maps, secrets = referenced_objects(pod)
+    maps, secrets = objects_of_variables(containers_of(pod.spec))
+    mounted_maps, mounted_secrets = objects_of_volumes(pod.spec.volumes)
+    maps |= mounted_maps
+    secrets |= mounted_secrets
     secrets |= {reference.name for reference in pod.spec.imagePullSecrets}
     names = {"configmap": maps, "secret": secrets, "persistentvolumeclaim": set(claims.used_by(pod))}
     for kind, referenced in names.items():

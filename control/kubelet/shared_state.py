@@ -1,7 +1,7 @@
 """``Services``: what all pods of a node share. ``PodState``: one pod's known state, for all parts of its worker."""
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from knarr.control.api import meta
@@ -12,6 +12,7 @@ from knarr.control.kubelet.cri.cpu_weights import CpuWeights
 from knarr.control.kubelet.cri.images import Images
 from knarr.control.kubelet.cri.runtime import Runtime
 from knarr.control.kubelet.decisions.cri_config import DNS, Node
+from knarr.control.kubelet.decisions.env import Sources
 from knarr.control.kubelet.decisions.plan import ephemeral_specs, specs
 from knarr.control.kubelet.decisions.state import Limits, PodRuntime
 from knarr.control.kubelet.devices.device_plugins import DevicePlugins
@@ -64,7 +65,7 @@ class PodState:
         self.is_resize_refused = False
         self.pod_limits: Limits | None = None
         """See ``View.pod_limits``."""
-        self.volume_paths: Mapping[str, str] = {}
+        self.volume_paths: dict[str, str] = {}
         """Where the pod's volumes are on the node, by name."""
 
     def accept(self, pod: core.Pod) -> bool:
@@ -93,6 +94,17 @@ class PodState:
         if self.last_pod is not None and self.last_pod.spec.hostNetwork:
             return (self.services.node.ip,) if self.services.node.ip else ()
         return sandbox.ips if sandbox is not None else ()
+
+    def sources(self) -> Sources:
+        """What the pod's variables and volumes may refer to, without objects of the API."""
+        node = self.services.node
+        return Sources(
+            host_ip=node.ip,
+            node_name=node.name,
+            keeps_id=node.keeps_id,
+            pod_ips=self.ips,
+            allocatable=self.services.allocatable,
+        )
 
     def spec(self, name: str) -> core.Container | None:
         """The spec of container ``name``."""

@@ -8,14 +8,13 @@ runtime before that other action finished, because the observation is stale.
 import asyncio
 import logging
 import os
-import random
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread, start_task
 from knarr.control.api import meta
-from knarr.control.api.storage import claims
+from knarr.control.api.pods.waiting import FAILED_MOUNT
 from knarr.control.client import errors
 from knarr.control.kubelet.cri import cgroups
 from knarr.control.kubelet.cri.images import ImagePullError
@@ -52,12 +51,11 @@ from knarr.control.kubelet.decisions.state import Container, Limits, PodRuntime
 from knarr.control.kubelet.execute import Executor
 from knarr.control.kubelet.logs.paths import remove_logs
 from knarr.control.kubelet.logs.reader import last_output
+from knarr.control.kubelet.pod_volumes import MountError, affects_volumes
 from knarr.control.kubelet.probing.probes import Prober
 from knarr.control.kubelet.resizing import sync_cpu_weight
 from knarr.control.kubelet.shared_state import PodState, Services
 from knarr.control.kubelet.storage.csi.mounter import DriverError
-from knarr.control.kubelet.storage.volumes import referenced_objects
-from knarr.control.kubelet.tokens import required_tokens
 from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -68,12 +66,11 @@ RESIZE_RETRY_S = 30.0
 """Interval at which a pending resize is retried, seconds."""
 REPLACEMENT_S = 1.0
 """How long the status waits for the successor of a container that was stopped because its spec changed, seconds."""
+RESIZE_CONDITIONS = ("PodResizePending", "PodResizeInProgress")
 FORCED_GRACE_S = 1
 MESSAGE_BYTES_MAX = 4096
 LOG_LINES_MAX, LOG_BYTES_MAX = 80, 2048
 """How much of a log becomes the termination message of a container that failed without one."""
-REFRESH_S = 60.0
-"""Interval at which mounted ConfigMaps, Secrets and tokens are updated, seconds."""
 
 
 class PodWorker:
@@ -85,8 +82,7 @@ class PodWorker:
         self._executor = Executor(self.subject)
         self._forced = False
         self._wake = asyncio.Event()
-        self._refresh = asyncio.Event()
-        self._has_inherited_volumes = False
+        self._volumes = self._executor.volumes
         self._busy: set[tuple[str, ...]] = set()
         # Per action: how often it ran since the runtime's state last changed, and when it may run again.
         self._tried: dict[Action, tuple[int, float]] = {}
@@ -100,6 +96,8 @@ class PodWorker:
         self._discard = False
         self._unmounted = False
         self._resize_error = ""
+        self._is_resized = False
+        """Whether the pod's resources have changed, and no event has reported the end of that resize yet."""
         self._resized: dict[str, Limits] = {}
         self._replaced: set[str] = set()
         self.admit_resize: Callable[[core.Pod], PendingResize | None] = lambda pod: None
@@ -111,13 +109,21 @@ class PodWorker:
 
     def update(self, pod: core.Pod) -> None:
         """Store a version of the pod from the API, unless a newer one is known."""
+        if self._accept(pod):
+            self.wake()
+
+    def _accept(self, pod: core.Pod) -> bool:
         old = self.subject.pod
-        if self.subject.accept(pod):
-            images = {spec.name: spec.image for spec in specs(old or pod)}
+        if not self.subject.accept(pod):
+            return False
+        if old is not None and affects_volumes(old, pod):
+            self._volumes.update_soon()
+            self._is_resized |= _resources_of(old) != _resources_of(pod)
+            images = {spec.name: spec.image for spec in specs(old)}
             for spec in specs(pod):
                 if images.get(spec.name) != spec.image:  # the back-off after a failed pull belongs to the old image
                     self._failures.pop(spec.name, None)
-            self.wake()
+        return True
 
     def on_deleted(self) -> None:
         """The pod was deleted from the API."""
@@ -133,7 +139,7 @@ class PodWorker:
         """Drop the delays that were computed before the clock jumped, and refresh the pod's tokens."""
         self._tried.clear()
         self._failures.clear()
-        self._refresh.set()
+        self._volumes.update_soon(repeats=True)
         self.wake()
 
     def evict(self, eviction: Eviction) -> None:
@@ -177,7 +183,7 @@ class PodWorker:
         """Run rounds until nothing is left of the pod. An exception (a bug or a broken node) stops the kubelet."""
         pod_uid.set(self.uid)
         async with asyncio.TaskGroup() as tasks:
-            refreshing = tasks.create_task(self._refresh_volumes(), name="refresh-volumes")
+            refreshing = tasks.create_task(self._volumes.keep_updated(), name="refresh-volumes")
             wake_at: float | None = None
             while not self._is_finished():
                 await self._sleep(wake_at)
@@ -215,12 +221,10 @@ class PodWorker:
         now = self.services.now()  # not earlier, or an exit could lie in the future and look like a back-off
         if runtime != self.subject.runtime:
             self._tried.clear()
-        if self.subject.runtime is None:
-            self._has_inherited_volumes = any(container.running for container in runtime.containers)
+        is_inherited = self.subject.runtime is None and any(container.running for container in runtime.containers)
         self.subject.runtime, pod = runtime, self.subject.pod
-        if self._has_inherited_volumes and pod is not None:  # the tokens of an earlier kubelet may have expired
-            self._has_inherited_volumes = False
-            self._refresh.set()
+        if is_inherited:  # the tokens of an earlier kubelet may have expired
+            self._volumes.update_soon(repeats=True)
         if pod is not None and self.is_active and not deadline_passed(pod, now):
             runtime = before_hooks(pod, runtime, {key[1] for key in stale | self._busy if key[0] == "start"})
         self._sync_probes(pod, runtime, tasks)
@@ -321,31 +325,6 @@ class PodWorker:
         shows = [f.at + IMAGE_BACKOFF_SHOWS_AFTER_S for f in self._failures.values() if f.reason == "ErrImagePull"]
         return min([*wakes, *(at for at in shows if at > now)], default=None)
 
-    async def _refresh_volumes(self) -> None:
-        # The threads of pods that started together would otherwise compete for the GIL at each refresh.
-        wait_s = REFRESH_S * random.uniform(0.9, 1)
-        while True:
-            try:
-                async with asyncio.timeout(wait_s):
-                    await self._refresh.wait()
-                # Repeat soon: after a clock jump, the API server may need new certificates, or still have the old time.
-                wait_s = 2 * RETRY_S
-            except TimeoutError:
-                wait_s = min(2 * wait_s, REFRESH_S)
-            self._refresh.clear()
-            pod = self.subject.pod
-            if pod is None or meta.is_deleting(pod) or self.subject.runtime is None:
-                continue
-            if not any((*referenced_objects(pod), *required_tokens(pod), *claims.used_by(pod))):
-                continue
-            if any(container.running for container in self.subject.runtime.containers):
-                try:
-                    await self._executor.refresh_volumes()
-                except (ConfigError, errors.ApiError, OSError) as err:
-                    log.info(
-                        "cannot update files of mounted objects", extra={"pod": self.subject.key, "cause": str(err)}
-                    )
-
     # -- actions -------------------------------------------------------------------------------------------------
 
     async def _perform(self, action: Action) -> None:
@@ -361,6 +340,8 @@ class PodWorker:
                 self._resize_error, self._resized[action.id] = "", action.limits
         except ImagePullError as err:
             self._fail(name, err.reason, err.message, err.retry_at)
+        except MountError as err:
+            self._fail(name, FAILED_MOUNT, str(err))
         except (ConfigError, ValueError, OverflowError) as err:  # ValueError: validation missed a bad field
             self.subject.event("Warning", "Failed", f"Error: {err}", name)
             self._fail(name, "CreateContainerConfigError", str(err))
@@ -407,6 +388,7 @@ class PodWorker:
         services = self.services
         status = pod_status(pod, runtime, view, now, services.node.ip, services.runtime_name)
         self._record_backoff(pod, status)
+        self._record_resize(pod, status)
         if status == pod.status or self._last_report == (pod.metadata.resourceVersion, status):
             return
         changed: core.Pod = meta.copy_of(pod)
@@ -440,7 +422,7 @@ class PodWorker:
     def _store_pod(self, pod: core.Pod) -> None:
         """Store a version that this worker wrote or read, unless the pod was deleted meanwhile."""
         if self.subject.pod is not None:
-            self.subject.accept(pod)
+            self._accept(pod)
 
     def _record_backoff(self, pod: core.Pod, status: core.PodStatus) -> None:
         for container in (*status.initContainerStatuses, *status.containerStatuses):
@@ -450,14 +432,21 @@ class PodWorker:
                 self._reported_backoffs.add(key)
                 self.subject.event("Warning", "BackOff", _backoff_text(pod, container), container.name)
 
+    def _record_resize(self, pod: core.Pod, status: core.PodStatus) -> None:
+        is_pending = any(condition.type in RESIZE_CONDITIONS for condition in status.conditions)
+        if self._is_resized and pod is self.subject.pod and self.is_active and not is_pending:
+            self._is_resized = False
+            self.subject.event("Normal", "ResizeCompleted", "Pod resize completed")
+
     def _record_probe_event(self, spec: core.Container, kind: str, message: str) -> None:
-        self.subject.event("Warning", "Unhealthy", f"{kind} probe failed: {message}", spec.name)
+        self.subject.event("Warning", "Unhealthy", f"{kind} probe {message}", spec.name)
 
     def _warn_probe(self, spec: core.Container, kind: str, message: str) -> None:
         self.subject.event("Warning", "ProbeWarning", f"{kind} probe warning: {message}", spec.name)
 
     async def _release(self) -> bool:
         """Unmount the pod's CSI volumes and release its devices. False if a driver cannot do so now."""
+        await self._volumes.close()
         is_free = True
         for part in (self.services.mounter, self.services.devices, self.services.device_plugins):
             try:
@@ -487,6 +476,10 @@ class PodWorker:
             for parent in qos.cgroups_of(self.uid, self.services.node.cgroup_root):
                 cgroups.remove(parent, cgroups.hierarchies())
         self.services.volumes.remove(self.uid)
+
+
+def _resources_of(pod: core.Pod) -> list[core.ResourceRequirements]:
+    return [pod.spec.resources, *(spec.resources for spec in (*pod.spec.initContainers, *pod.spec.containers))]
 
 
 def _backoff_text(pod: core.Pod, container: core.ContainerStatus) -> str:

@@ -254,8 +254,6 @@ LIMITS = {
         "on an external runtime with systemd's cgroup driver, a CPU request weighs only within its pod"
     ),
     "core.PodSpec.terminationGracePeriodSeconds": "with 0, containers may be killed without a stop signal",
-    "core.PodSpec.volumes": "a missing ConfigMap or Secret shows as CreateContainerConfigError, not as FailedMount",
-    "core.Probe.handler": "a command that cannot be started counts as a failure",
     "core.LifecycleHandler.httpGet": "HTTPS does not fall back to HTTP",
     "core.NodeSpec.unschedulable": "a cordoned node gets no taint, but tolerations of that taint apply",
     "core.PodSecurityContext.fsGroup": "the files of a local PersistentVolume keep their group",

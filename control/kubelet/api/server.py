@@ -7,7 +7,6 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing
-from pathlib import Path
 from typing import Any
 
 from aiohttp import web
@@ -109,10 +108,9 @@ class NodeApi:
         options = log_request(request.query, stream.ContainerRef(namespace=namespace, pod=pod, container=container))
         worker = self._worker(namespace, pod, container)
         try:
-            instance = targets.instance(worker, container, options.previous)
+            targets.find_log(worker, container, options.previous)
         except TargetNotFound as err:  # Kubernetes calls a missing previous instance a bad request
             raise TargetNotReady(str(err)) from err
-        Path(instance.log_path).stat()
         response = web.StreamResponse(headers={"Content-Type": "text/plain"})
         await response.prepare(request)  # immediately: a followed log may be silent for a long time
         async with aclosing(targets.read(worker, options)) as chunks:

@@ -2,15 +2,19 @@
 
 import time
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from pathlib import Path
 
 from knarr.control.kubelet.decisions.cri_config import log_directory
+from knarr.control.kubelet.decisions.podstatus import started_instances
 from knarr.control.kubelet.decisions.state import Container
 from knarr.control.kubelet.kubelet import Kubelet
 from knarr.control.kubelet.logs.reader import Position, Query, read_log
 from knarr.control.kubelet.worker import PodWorker
+from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import stream_pb2 as pb
+
+WAITING_TEXTS = {"ErrImagePull": "image can't be pulled", "ImagePullBackOff": "trying and failing to pull image"}
 
 
 class TargetNotFound(Exception):
@@ -34,17 +38,27 @@ def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
 
 
 def instance(worker: PodWorker, name: str, previous: bool) -> Container:
-    """The newest instance of a container, or with ``previous`` the one before it. Raises TargetNotFound,
-    TargetNotReady."""
-    instances = (
-        worker.subject.runtime.instances(_container_name(worker, name)) if worker.subject.runtime is not None else []
-    )
-    position = 1 if previous else 0
-    if len(instances) > position:
-        return instances[position]
+    """The newest instance of a container that was started, or with ``previous`` the one in its ``lastState``. Raises
+    TargetNotFound, TargetNotReady."""
+    name, runtime = _container_name(worker, name), worker.subject.runtime
+    instances = started_instances(runtime, name) if runtime is not None else []
+    status = _status_of(worker, name)
+    if previous and instances and not status.lastState.terminated.containerID.endswith(instances[0].id):
+        instances = instances[1:]  # in a back-off, the newest instance is also the previous one
+    if instances:
+        return instances[0]
     if previous:
         raise TargetNotFound(f'previous terminated container "{name}" in pod "{worker.subject.name}" not found')
-    raise TargetNotReady(f'container "{name}" in pod "{worker.subject.name}" is waiting to start')
+    reason = status.state.waiting.reason or "ContainerCreating"
+    reason = WAITING_TEXTS.get(reason, reason)
+    raise TargetNotReady(f'container "{name}" in pod "{worker.subject.name}" is waiting to start: {reason}')
+
+
+def _status_of(worker: PodWorker, name: str) -> core.ContainerStatus:
+    """The reported status of a container; an empty one if there is none yet."""
+    status = worker.subject.pod.status if worker.subject.pod is not None else core.PodStatus()
+    reported = (*status.initContainerStatuses, *status.containerStatuses, *status.ephemeralContainerStatuses)
+    return next((entry for entry in reported if entry.name == name), core.ContainerStatus())
 
 
 def running(worker: PodWorker, name: str) -> Container:
@@ -76,16 +90,9 @@ async def read(
 ) -> AsyncGenerator[bytes, None]:
     """The part of a container's log that ``request`` selects. ``position`` tracks how far it has been read.
 
-    Raises TargetNotFound, TargetNotReady, FileNotFoundError.
+    Raises TargetNotFound, TargetNotReady.
     """
-    name = _container_name(worker, request.target.container)
-    try:
-        container = instance(worker, name, request.previous)
-        log, container_id = Path(container.log_path), container.id
-    except (TargetNotFound, TargetNotReady):
-        if (leftover := _leftover_log(worker, name, request.previous)) is None:
-            raise
-        log, container_id = leftover, ""
+    log, container_id = find_log(worker, request.target.container, request.previous)
     query = Query(
         follow=request.follow and not request.previous,
         timestamps=request.timestamps,
@@ -94,9 +101,25 @@ async def read(
         limit_bytes=request.limit_bytes,
         stream=request.stream.lower() if request.stream != "All" else "",
     )
-    async with aclosing(read_log(log, query, lambda: _is_alive(worker, container_id), position)) as chunks:
-        async for data in chunks:
-            yield data
+    with suppress(FileNotFoundError):  # a container that failed to start has no log
+        async with aclosing(read_log(log, query, lambda: _is_alive(worker, container_id), position)) as chunks:
+            async for data in chunks:
+                yield data
+
+
+def find_log(worker: PodWorker, name: str, previous: bool) -> tuple[Path, str]:
+    """A container's log, and its id if the runtime still has it. Raises TargetNotFound, TargetNotReady."""
+    name = _container_name(worker, name)
+    try:
+        container = instance(worker, name, previous)
+    except (TargetNotFound, TargetNotReady):
+        if (leftover := _leftover_log(worker, name, previous)) is None:
+            raise
+        return leftover, ""
+    log = Path(container.log_path)
+    if container.started_s and container.over and not log.exists():
+        raise _log_removed(worker, name)
+    return log, container.id
 
 
 def _leftover_log(worker: PodWorker, name: str, previous: bool) -> Path | None:
@@ -104,26 +127,21 @@ def _leftover_log(worker: PodWorker, name: str, previous: bool) -> Path | None:
 
     Raises TargetNotFound if the log is gone, too.
     """
-    if (pod := worker.subject.pod) is None:
+    pod, status = worker.subject.pod, _status_of(worker, name)
+    if pod is None or status.restartCount < previous:
         return None
-    reported = (
-        *pod.status.initContainerStatuses,
-        *pod.status.containerStatuses,
-        *pod.status.ephemeralContainerStatuses,
-    )
-    for status in reported:
-        if status.name != name or status.restartCount < previous:
-            continue
-        log = Path(log_directory(pod, worker.services.node), name, f"{status.restartCount - previous}.log")
-        if previous and status.state.HasField("running") and log.exists():
-            return log
-        if status.state.HasField("terminated"):
-            if not log.exists():
-                raise TargetNotFound(
-                    f'container "{name}" in pod "{worker.subject.name}" has exited, and its log was removed'
-                )
-            return log
-    return None
+    log = Path(log_directory(pod, worker.services.node), name, f"{status.restartCount - previous}.log")
+    if previous and status.state.HasField("running") and log.exists():
+        return log
+    if not status.state.HasField("terminated"):
+        return None
+    if not log.exists():
+        raise _log_removed(worker, name)
+    return log
+
+
+def _log_removed(worker: PodWorker, name: str) -> TargetNotFound:
+    return TargetNotFound(f'container "{name}" in pod "{worker.subject.name}" has exited, and its log was removed')
 
 
 def _container_name(worker: PodWorker, name: str) -> str:

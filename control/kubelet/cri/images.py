@@ -12,6 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
+import grpc
+
 from knarr.concurrency.tasks import in_thread
 from knarr.containers.leniencies import REASON, Leniency
 from knarr.control.kubelet.cri.keyring import credentials
@@ -98,18 +100,16 @@ class Images:
         policy, name, auths = pull_policy(spec), spec.image, list(auths)
         if policy == "Always" and self._is_pinned is not None and await self._is_pinned(name):
             policy = "IfNotPresent"
-        if policy != "Always":
-            image = await self._find(name, auths)
-            if image is not None:
-                record_event("Normal", "Pulled", f'Container image "{name}" already present on machine')
-                return image
+        image = await self._inspect(name, auths, record_event)
+        if image is not None and policy != "Always":
+            record_event("Normal", "Pulled", f'Container image "{name}" already present on machine')
+            return image
         if policy == "Never":
             async with self._pulls.setdefault(name, asyncio.Lock()):
                 if (image := await self._find_in_cluster(name, auths, record_event)) is not None:
                     return image
             message = f'Container image "{name}" is not present with pull policy of Never'
-            record_event("Warning", "ErrImageNeverPull", message)
-            raise ImagePullError("ErrImageNeverPull", message, self._now() + BACKOFF_INITIAL_S)
+            raise self._refusal("ErrImageNeverPull", "ErrImageNeverPull", message, record_event)
         requested_at = self._now()
         async with self._pulls.setdefault(name, asyncio.Lock()):
             return await self._pull(name, policy, auths, record_event, requested_at, backoffs)
@@ -119,10 +119,25 @@ class Images:
     ) -> None:
         """Pull a missing image before its container needs it, if the policy is IfNotPresent. Raises like ``ensure``."""
         auths = list(auths)
-        if pull_policy(spec) == "IfNotPresent" and await self._find(spec.image, auths) is None:
+        if pull_policy(spec) == "IfNotPresent" and await self._inspect(spec.image, auths, record_event) is None:
             requested_at = self._now()
             async with self._pulls.setdefault(spec.image, asyncio.Lock()):
                 await self._pull(spec.image, "IfNotPresent", auths, record_event, requested_at, backoffs)
+
+    async def _inspect(self, name: str, auths: Sequence[cri.AuthConfig], record_event: RecordEvent) -> Image | None:
+        """Like ``_find``, but raises ImagePullError if the runtime rejects the name."""
+        try:
+            return await self._find(name, auths)
+        except RuntimeCallError as err:
+            if err.code is not grpc.StatusCode.INVALID_ARGUMENT:
+                raise
+            raise self._refusal("InvalidImageName", "InspectFailed", str(err), record_event) from err
+
+    def _refusal(self, reason: str, event: str, message: str, record_event: RecordEvent) -> ImagePullError:
+        """Record why an image is not pulled at all, and return the error."""
+        record_event("Warning", event, message)
+        record_event("Warning", "Failed", f"Error: {reason}")
+        return ImagePullError(reason, message, self._now() + BACKOFF_INITIAL_S)
 
     async def _status(self, name: str) -> cri.Image | None:
         response = await self._runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))

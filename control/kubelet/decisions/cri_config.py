@@ -33,8 +33,9 @@ from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
 DEFAULT_MASKED = (
-    "/proc/asound", "/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/latency_stats", "/proc/timer_list",
-    "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware", "/sys/devices/virtual/powercap",
+    "/proc/asound", "/proc/acpi", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats",
+    "/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware",
+    "/sys/devices/virtual/powercap",
 )  # fmt: skip
 DEFAULT_READONLY = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
 PROTOCOLS = {"TCP": cri.TCP, "UDP": cri.UDP, "SCTP": cri.SCTP}
@@ -43,6 +44,7 @@ PROPAGATION = {
     "Bidirectional": cri.PROPAGATION_BIDIRECTIONAL,
 }
 HOSTNAME_MAX, FQDN_MAX = 63, 64
+SERVERS_MAX = 3
 USER_ID_MAX = 2**31 - 1
 RUNTIME_ANNOTATION_PREFIX = "dev.knarr/"
 """Prefix of the annotations that ``ctl container`` sets for runtime features without a CRI field."""
@@ -127,6 +129,22 @@ def parse_resolv_conf(text: str) -> DNS:
 
 def dns_config(pod: core.Pod, dns: DNS) -> cri.DNSConfig:
     """The pod's resolver by spec.dnsPolicy and spec.dnsConfig."""
+    config = _requested_dns(pod, dns)
+    del config.servers[SERVERS_MAX:]
+    return config
+
+
+def omitted_servers(pod: core.Pod, dns: DNS) -> str:
+    """A warning if the pod would have more name servers than a resolver uses; otherwise ""."""
+    servers = _requested_dns(pod, dns).servers
+    if len(servers) <= SERVERS_MAX:
+        return ""
+    applied = " ".join(servers[:SERVERS_MAX])
+    problem = "Nameserver limits were exceeded, some nameservers have been omitted"
+    return f"{problem}, the applied nameserver line is: {applied}"
+
+
+def _requested_dns(pod: core.Pod, dns: DNS) -> cri.DNSConfig:
     policy = pod.spec.dnsPolicy or "ClusterFirst"
     own = dns.shared if pod.spec.hostNetwork and dns.shared else dns
     config = cri.DNSConfig()
@@ -258,7 +276,7 @@ def _linux_sandbox(pod: core.Pod, node: Node) -> cri.LinuxPodSandboxConfig:
 
 def _groups(pod: core.Pod) -> list[int]:
     context = pod.spec.securityContext
-    return [*context.supplementalGroups, *([context.fsGroup] if context.HasField("fsGroup") else [])]
+    return [*([context.fsGroup] if context.HasField("fsGroup") else []), *context.supplementalGroups]
 
 
 def _profile(profile: core.SeccompProfile | core.AppArmorProfile, unset: int, root: str = "") -> cri.SecurityProfile:
@@ -505,6 +523,8 @@ def _run_as(
         raise ConfigError(
             f"container has runAsNonRoot and image has non-numeric user ({user}), cannot verify user is non-root"
         )
+    if non_root and user == 0 and (own.HasField("runAsUser") or shared.HasField("runAsUser")):
+        raise ConfigError("container's runAsUser breaks non-root policy")
     if non_root and not user:
         raise ConfigError("container has runAsNonRoot and image will run as root")
     if non_root and isinstance(user, int) and not 0 < user <= USER_ID_MAX:  # a runtime might wrap it around to 0

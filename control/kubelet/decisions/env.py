@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from knarr.control.api.checks.field_errors import go_quote
 from knarr.control.api.formats import quantity
 from knarr.control.kubelet.decisions import envfile
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -35,13 +36,13 @@ class Sources:
     secrets: Mapping[str, core.Secret | None] = field(default_factory=dict)
     claimed: Mapping[str, core.PersistentVolume | None] = field(default_factory=dict)
     """The volumes of the pod's claims, by claim name; None for an unbound claim."""
-    mounted: Mapping[str, str] = field(default_factory=dict)
-    """The directories of volumes that are mounted already (by storage drivers, or NFS), by volume name."""
     tokens: Mapping[TokenKey, str] = field(default_factory=dict)
     services: Iterable[core.Service] = ()
     host_ip: str = ""
     node_name: str = ""
     keeps_id: bool = False
+    is_running: bool = False
+    """Whether containers of the pod may have its volumes mounted."""
     pod_ips: tuple[str, ...] = ()
     allocatable: Mapping[str, str] = field(default_factory=dict)
     env_files: Mapping[tuple[str, str], bytes] = field(default_factory=dict)
@@ -204,11 +205,7 @@ def field_value(pod: core.Pod, path: str, sources: Sources) -> str:
 
 
 def _pairs(pairs: Mapping[str, str]) -> str:
-    return "\n".join(f'{key}="{_escape(value)}"' for key, value in sorted(pairs.items()))
-
-
-def _escape(value: str) -> str:
-    return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+    return "\n".join(f"{key}={go_quote(value)}" for key, value in sorted(pairs.items()))
 
 
 def resource_value(

@@ -36,6 +36,7 @@ from knarr.control.kubelet.decisions.resize import (
     pod_needs_resize,
 )
 from knarr.control.kubelet.decisions.restart import (
+    BACKOFF_INITIAL_S,
     CYCLE_MIN_S,
     Restarts,
     is_backing_off,
@@ -344,7 +345,9 @@ class _Planner:
             self.actions.append(ResizeContainer(container.id, spec.name, desired))
 
     def _restart(self, spec: core.Container, last: Container) -> None:
-        if is_backing_off(last, self.now):
+        if is_outdated(self.pod, spec, last, self.view):
+            self._start(spec, last.attempt + 1, BACKOFF_INITIAL_S)
+        elif is_backing_off(last, self.now):
             self.wakes.append(restart_at(last))
         else:
             self._start(spec, last.attempt + 1, successor_backoff_s(last))
@@ -392,6 +395,15 @@ def _first_attempt(pod: core.Pod, name: str) -> int:
     status = pod.status
     reported = (*status.initContainerStatuses, *status.containerStatuses, *status.ephemeralContainerStatuses)
     return next((entry.restartCount + 1 for entry in reported if entry.name == name and entry.containerID), 0)
+
+
+def is_outdated(pod: core.Pod, spec: core.Container, container: Container, view: View) -> bool:
+    """Whether the image or the resources have changed since the container was created. That ends its back-off."""
+    if container.spec_hash and container.spec_hash != spec_hash(spec):
+        return True
+    if container.limits is None or view.refusal is not None:  # a successor would get the old resources again
+        return False
+    return container.limits != limits_of(spec, pod.spec.resources.limits)
 
 
 def spec_hash(spec: core.Container) -> str:

@@ -8,7 +8,16 @@ from collections.abc import Iterable
 
 from knarr.control.api.pods.resources import pod_requests
 from knarr.control.api.pods.restarts import can_restart_all, should_restart
-from knarr.control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral_specs, is_terminal
+from knarr.control.api.pods.waiting import FAILED_MOUNT
+from knarr.control.kubelet.decisions.plan import (
+    EVICTED,
+    Failure,
+    View,
+    deadline_passed,
+    ephemeral_specs,
+    is_outdated,
+    is_terminal,
+)
 from knarr.control.kubelet.decisions.qos import qos_class
 from knarr.control.kubelet.decisions.resize import (
     applied_limits,
@@ -40,7 +49,19 @@ def pod_status(
 
     ``runtime_name`` prefixes container ids, ``knarr://<id>``, as the CRI Version names the runtime.
     """
+    if _is_changed_after_end(pod):
+        return pod.status
     return _Status(pod, runtime, view, now, host_ip, runtime_name).build()
+
+
+def _is_changed_after_end(pod: core.Pod) -> bool:
+    """Whether the pod was changed after it had finished. A resize or a debugger then has no effect, and no status."""
+    status = pod.status
+    reported = (*status.initContainerStatuses, *status.containerStatuses, *status.ephemeralContainerStatuses)
+    has_sandbox = any(c.type == "PodReadyToStartContainers" and c.status == "True" for c in status.conditions)
+    if not is_terminal(pod) or has_sandbox or any(entry.state.HasField("running") for entry in reported):
+        return False
+    return 0 < status.observedGeneration < pod.metadata.generation
 
 
 class _Status:
@@ -79,12 +100,27 @@ class _Status:
         status.initContainerStatuses.extend(
             self._container(spec, self.old.initContainerStatuses, True) for spec in self.pod.spec.initContainers
         )
-        status.containerStatuses.extend(
-            self._container(spec, self.old.containerStatuses) for spec in self.pod.spec.containers
-        )
-        status.ephemeralContainerStatuses.extend(
-            self._container(spec, self.old.ephemeralContainerStatuses) for spec in ephemeral_specs(self.pod)
-        )
+        for spec in sorted(self.pod.spec.containers, key=lambda spec: spec.name):
+            status.containerStatuses.append(self._container(spec, self.old.containerStatuses))
+        for spec in sorted(ephemeral_specs(self.pod), key=lambda spec: spec.name):
+            status.ephemeralContainerStatuses.append(self._container(spec, self.old.ephemeralContainerStatuses))
+            status.ephemeralContainerStatuses[-1].ClearField("started")
+        if self._is_removed():
+            self._end_waiting(status)
+
+    def _is_removed(self) -> bool:
+        """Whether the pod is deleted, and the runtime has nothing left of it. Its host ports are free then, too."""
+        return self.pod.metadata.HasField("deletionTimestamp") and self.runtime.empty
+
+    def _end_waiting(self, status: core.PodStatus) -> None:
+        """Report the containers that were due to start as terminated. Those behind an init container keep waiting."""
+        init, regular = status.initContainerStatuses, status.containerStatuses
+        begun = [index for index, entry in enumerate(init) if entry.containerID]
+        is_initialized = any(c.type == "Initialized" and c.status == "True" for c in self.old.conditions)
+        due = [*init[: max(begun, default=0) + 1], *(regular if is_initialized or not init else ())]
+        for entry in due:
+            if entry.state.HasField("waiting"):
+                entry.state.CopyFrom(core.ContainerState(terminated=_unknown_end()))
 
     def _pod_resources(self, status: core.PodStatus) -> None:
         """Report the requests that the node has allocated to the whole pod, and the resources that are in effect."""
@@ -136,7 +172,7 @@ class _Status:
         elif deadline_passed(self.pod, self.now):
             status.phase, status.reason = "Failed", "DeadlineExceeded"
             status.message = "Pod was active on the node longer than the specified deadline"
-        elif self.pod.metadata.HasField("deletionTimestamp") and self.runtime.empty:  # its host ports are free, too
+        elif self._is_removed():
             states = (entry.state for entry in status.containerStatuses)
             has_succeeded = all(state.HasField("terminated") and not state.terminated.exitCode for state in states)
             status.phase = "Succeeded" if has_succeeded else "Failed"
@@ -152,7 +188,10 @@ class _Status:
         old = next((entry for entry in reported if entry.name == spec.name), None)
         instances = started_instances(self.runtime, spec.name)
         if not instances:
-            return self._absent_container(spec, old)
+            status = self._absent_container(spec, old)
+            has_succeeded = status.state.HasField("terminated") and not status.state.terminated.exitCode
+            status.ready = self.is_ending and init and not is_sidecar(spec) and has_succeeded
+            return status
         newest, before = instances[0], instances[1] if len(instances) > 1 else None
         probe_state = self.view.probe_state(newest)
         status = core.ContainerStatus(
@@ -218,12 +257,12 @@ class _Status:
             status.ready, status.started = False, False
             if old.state.HasField("running"):
                 lost = status.state.terminated
-                lost.exitCode, lost.reason, lost.containerID = LOST_EXIT_CODE, "ContainerStatusUnknown", old.containerID
-                lost.message = "The container could not be located when the pod was terminated"
+                lost.CopyFrom(_unknown_end())
+                lost.containerID = old.containerID
                 lost.startedAt.CopyFrom(old.state.running.startedAt)
                 lost.finishedAt.CopyFrom(time_of(self.now))
                 status.state.ClearField("running")
-            if spec.name in self.view.failures and not self.is_ending:  # as after a restore without the image
+            if self._failure(spec) is not None and not self.is_ending:  # as after a restore without the image
                 if status.state.HasField("terminated"):
                     status.lastState.CopyFrom(status.state)
                 status.state.CopyFrom(core.ContainerState(waiting=self._waiting_state(spec)))
@@ -235,25 +274,38 @@ class _Status:
         return status
 
     def _waiting_state(self, spec: core.Container) -> core.ContainerStateWaiting:
-        failure = self.view.failures.get(spec.name)
-        if failure is not None:
+        failure = self._failure(spec)
+        if failure is not None and failure.reason != FAILED_MOUNT:
             return waiting_of(failure, spec.image, self.now)
-        before_init = bool(self.pod.spec.initContainers)
-        return core.ContainerStateWaiting(reason="PodInitializing" if before_init else "ContainerCreating")
+        waiting = core.ContainerStateWaiting()
+        waiting.reason = "PodInitializing" if self.pod.spec.initContainers else "ContainerCreating"
+        if failure is not None:
+            waiting.message = failure.message  # Kubernetes has it only in an event
+        return waiting
+
+    def _failure(self, spec: core.Container) -> Failure | None:
+        """Why the container cannot start. The pod's volumes come before everything else."""
+        if self.pod.metadata.HasField("deletionTimestamp"):
+            return None
+        of_sandbox = self.view.failures.get("")
+        if of_sandbox is not None and of_sandbox.reason == FAILED_MOUNT:
+            return of_sandbox
+        return self.view.failures.get(spec.name)
 
     def _state(self, spec: core.Container, newest: Container) -> core.ContainerState:
         state = core.ContainerState()
-        failure = self.view.failures.get(spec.name)
+        failure = self._failure(spec)
+        is_in_backoff = is_backing_off(newest, self.now) and not is_outdated(self.pod, spec, newest, self.view)
         if newest.running:
             state.running.startedAt.CopyFrom(time_of(newest.started_s))
         elif self.is_ending or self.restarts.is_final(spec, newest) or self.restarts.is_kept(newest):
             state.terminated.CopyFrom(self._terminated_state(newest))
-        elif failure is not None:
-            state.waiting.CopyFrom(waiting_of(failure, spec.image, self.now))
+        elif failure is not None and not (is_in_backoff and failure.reason == "RunContainerError"):
+            state.waiting.CopyFrom(self._waiting_state(spec))
         elif self.restarts.is_superseded(newest):
             state.waiting.reason = "RestartingAllContainers"
             state.waiting.message = "A restart rule restarts all containers of the pod"
-        elif is_backing_off(newest, self.now):
+        elif is_in_backoff:
             state.waiting.CopyFrom(crash_loop(self.pod, spec.name, newest))
         elif newest.id in self.view.replaced and not should_restart(spec, self.pod.spec, newest.exit_code):
             state.waiting.reason = "ContainerCreating"  # the API would not let it leave the terminated state
@@ -338,16 +390,19 @@ class _Status:
             return done
         sidecars = {spec.name for spec in self.pod.spec.initContainers if is_sidecar(spec)}
         missing = [c.name for c in status.initContainerStatuses if not (c.started if c.name in sidecars else c.ready)]
-        if missing and not any(self.runtime.newest(spec.name) for spec in self.pod.spec.containers):
+        has_begun = any(self.runtime.newest(spec.name) for spec in self.pod.spec.containers)
+        if self.is_ending:
+            has_begun = has_begun or any(entry.containerID for entry in status.containerStatuses)
+        if missing and not has_begun:
             done.status, done.reason = "False", "ContainersNotInitialized"
             done.message = f"containers with incomplete status: [{' '.join(missing)}]"
         return done
 
     def _containers_ready(self, status: core.PodStatus) -> core.PodCondition:
         condition = core.PodCondition(type="ContainersReady", status="True")
-        sidecars = {spec.name for spec in self.pod.spec.initContainers if is_sidecar(spec)}
-        counted = [*(c for c in status.initContainerStatuses if c.name in sidecars), *status.containerStatuses]
-        unready = [c.name for c in counted if not c.ready]
+        ready = {entry.name for entry in (*status.initContainerStatuses, *status.containerStatuses) if entry.ready}
+        names = [spec.name for spec in (*filter(is_sidecar, self.pod.spec.initContainers), *self.pod.spec.containers)]
+        unready = [name for name in names if name not in ready]
         if status.phase in ("Succeeded", "Failed"):
             condition.status, condition.reason = "False", "PodCompleted" if status.phase == "Succeeded" else "PodFailed"
         elif unready:
@@ -368,6 +423,11 @@ class _Status:
                 else f'corresponding condition of pod readiness gate "{gate}" does not exist.'
                 for gate in open_gates
             )
+
+
+def _unknown_end() -> core.ContainerStateTerminated:
+    message = "The container could not be located when the pod was terminated"
+    return core.ContainerStateTerminated(exitCode=LOST_EXIT_CODE, reason="ContainerStatusUnknown", message=message)
 
 
 def _mount_status(mount: core.VolumeMount, container: Container | None) -> core.VolumeMountStatus:

@@ -170,12 +170,16 @@ def image_statuses(images: Iterable[cri.Image]) -> list[core.ContainerImage]:
 
 
 def node_allocatable(identity: Identity, machine: Machine) -> dict[str, str]:
-    """The node's built-in resources for pods, as quantities. Huge pages are not part of the memory."""
+    """The node's built-in resources for pods, as quantities."""
+    return allocatable_of(machine) | {"pods": quantity.canonical(str(identity.pods_max))}
+
+
+def allocatable_of(machine: Machine) -> dict[str, str]:
+    """The resources that a container may request. Huge pages are not part of the memory."""
     amounts = {
         "cpu": str(machine.cpus),
         "memory": _kibibytes(machine.memory_bytes - sum(total for _, total in machine.hugepages)),
         "ephemeral-storage": f"{machine.storage_bytes // 1024}Ki",
-        "pods": str(identity.pods_max),
         **{f"{PREFIX}{size}": _kibibytes(total) for size, total in machine.hugepages},
     }
     return {name: quantity.canonical(text) for name, text in amounts.items()}

@@ -162,7 +162,7 @@ class Prober:
         while True:
             due = time.monotonic() + (probe.periodSeconds or 10)
             result = await self._run_probe(spec, container, ip, probe)
-            if self._is_terminating and kind != "Readiness":
+            if self._is_terminating and (kind != "Readiness" or result.is_unknown):
                 return
             self._report(spec, kind, result)
             if not result.is_unknown:
@@ -178,7 +178,8 @@ class Prober:
             outcome = "failed"
         self.result_counts[spec.name, kind, outcome] += 1
         if not result.ok:
-            self._on_failure(spec, kind, result.message)
+            verdict = "errored and resulted in unknown state" if result.is_unknown else "failed"
+            self._on_failure(spec, kind, f"{verdict}: {result.message}")
         elif result.message and self._warn is not None:
             self._warn(spec, kind, result.message)
 
@@ -212,7 +213,9 @@ class Prober:
         try:
             response = await self._runtime.call("ExecSync", request, timeout_s + 1)
         except RuntimeCallError as err:
-            return ProbeResult(err.unavailable, "" if err.unavailable else str(err), is_unknown=err.unavailable)
+            if err.unavailable or err.missing:  # the runtime is restarting, or the container has just been removed
+                return ProbeResult(True, is_unknown=True)
+            return ProbeResult(False, str(err), is_unknown=err.code is not grpc.StatusCode.DEADLINE_EXCEEDED)
         output = (response.stdout + response.stderr)[-OUTPUT_MAX:].decode(errors="replace").strip()
         return (
             ProbeResult(True)

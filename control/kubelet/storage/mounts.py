@@ -17,22 +17,20 @@ def bind(source: str, target: Path, name: str) -> None:
         raise OSError(err.errno, err.strerror, name) from err
 
 
-def mount_tmpfs(target: Path, size_bytes: int) -> None:
+def mount_tmpfs(target: Path, size_bytes: int, mode: int = 0o1777, user: int = -1, group: int = -1) -> None:
     """Mount a tmpfs of at most ``size_bytes`` on ``target`` (0: the kernel's default, half of the memory).
 
-    The kernel must not swap it to disk, because it may hold secrets. Linux before 6.4 does not have this option.
+    The kernel must not swap it to disk, because it may hold secrets. That option needs root and Linux 6.4.
     """
-    size = f"size={size_bytes}" if size_bytes else ""
+    options = f"mode={mode:o},uid={max(user, 0)},gid={max(group, 0)}"
+    if size_bytes:
+        options += f",size={size_bytes}"
     try:
-        _mount_tmpfs(target, f"{size},noswap".lstrip(","))
+        mount("tmpfs", str(target), "tmpfs", 0, f"{options},noswap")
     except OSError as err:
         if err.errno != errno.EINVAL:
             raise
-        _mount_tmpfs(target, size)
-
-
-def _mount_tmpfs(target: Path, options: str) -> None:
-    mount("tmpfs", str(target), "tmpfs", MS_NOSUID | MS_NODEV, options)
+        mount("tmpfs", str(target), "tmpfs", 0, options)
 
 
 def mount_hugepages(target: Path, page_bytes: int) -> None:

@@ -180,6 +180,11 @@ NOTES = (
         _has_cluster,
         "after a new clone or a move to another file system, 'ctl dev' stops and prints the --take-over command",
     ),
+    Note(
+        "Mounted Secrets and tokens are in memory",
+        _has_cluster,
+        "a pod that ran during the upgrade keeps its files on disk until it is recreated or the cluster is stopped",
+    ),
 )
 
 

@@ -23,6 +23,7 @@ from knarr.control.api import meta
 from knarr.control.api.codec import to_json
 from knarr.control.api.formats.selectors import selector_of
 from knarr.control.api.pods.crash_loops import has_crashed
+from knarr.control.api.pods.waiting import FAILED_MOUNT, start_failure
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.targets import Target
 from knarr.ctl.lib.errors import CtlError
@@ -39,7 +40,7 @@ SETTLE_S, STABLE_S = 5.0, 1.0
 RESTARTS_MIN = 2
 """The first restart is immediate and the second comes after 10 s, so a short outage of a dependency is tolerated."""
 IMAGE_ERRORS = ("ErrImageNeverPull", "InvalidImageName", "ErrImagePull", "ImagePullBackOff")
-START_ERRORS = ("CreateContainerConfigError", "CreateContainerError")
+START_ERRORS = ("CreateContainerConfigError", "CreateContainerError", FAILED_MOUNT)
 CONTROLLERS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job")
 READY_CONDITIONS = ("Ready", "Established")
 
@@ -266,9 +267,10 @@ def _pod_problems(pod: Pod) -> Iterator[Verdict]:
         is_terminated = container.state.HasField("terminated")
         last = (container.state if is_terminated else container.lastState).terminated
         outcome = f"exit code {last.exitCode}, {': '.join(filter(None, (last.reason, last.message.strip())))}"
-        if waiting.reason in (*IMAGE_ERRORS, *START_ERRORS):
-            state = State.FAILED if waiting.reason in IMAGE_ERRORS else State.BLOCKED
-            yield Verdict(state, f"{name}: {waiting.reason}: {waiting.message}")
+        failure = start_failure(waiting)
+        if failure in (*IMAGE_ERRORS, *START_ERRORS):
+            state = State.FAILED if failure in IMAGE_ERRORS else State.BLOCKED
+            yield Verdict(state, f"{name}: {failure}: {waiting.message}")
         elif has_failed and last.exitCode:
             yield Verdict(State.FAILED, f"{name} has failed ({outcome})")
         elif has_crashed(pod, container) or waiting.reason == "RunContainerError":

@@ -292,7 +292,9 @@ async def test_a_missing_image_config_or_executable_is_reported(plane: Any, mani
     await plane.client.create(manifest("never", FOREVER, {"image": "localhost/absent:1", "imagePullPolicy": "Never"}))
     await plane.client.create(manifest("noconf", FOREVER, {"envFrom": [{"configMapRef": {"name": "nope"}}]}))
     await plane.client.create(manifest("noprogram", ["/none"]))
-    await plane.until(lambda: waiting_pod(plane, "noprogram", "RunContainerError"))
+    pod = await plane.until(lambda: waiting_pod(plane, "noprogram", "CrashLoopBackOff"))
+    assert pod.status.containerStatuses[0].lastState.terminated.reason == "StartError"
+    await plane.until(lambda: log_is(plane, "noprogram", ""))
     await plane.until(lambda: waiting_pod(plane, "never", "ErrImageNeverPull"))
     pod = await plane.until(lambda: waiting_pod(plane, "noconf", "CreateContainerConfigError"))
     assert 'configmap "nope" not found' in pod.status.containerStatuses[0].state.waiting.message

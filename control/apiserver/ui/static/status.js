@@ -44,6 +44,9 @@ export function stateOf(pod, node) {
   if (!spec.nodeName) return pendingState(pod);
   const blocked = containers.find(({ state }) => state?.waiting?.reason && !NORMAL_WAITING_REASONS.includes(state.waiting.reason));
   if (blocked) return reported("failing", blocked.state.waiting);
+  // The kubelet adds a message to a normal reason if a volume cannot be set up: see control/api/pods/waiting.py.
+  const unmounted = containers.find(({ state }) => state?.waiting?.message && state.waiting.reason !== "CrashLoopBackOff");
+  if (unmounted) return reported("failing", { reason: "FailedMount", message: unmounted.state.waiting.message });
   const crashing = containers.find((container) => isFailing(container, pod));
   if (crashing) return exitState(crashing);
   if (isTrue(pod, "Ready")) return { health: "ready", summary: describeRunning(status), detail: describeRestarts(containers) };

@@ -71,7 +71,8 @@ async def test_a_failed_pull_is_reported_once_and_retried_later(policy: str) -> 
 
 
 async def test_an_image_that_may_not_be_pulled_is_reported() -> None:
-    [event, problem] = await pull_events(Images(cast(Runtime, Node())), "Never")
+    [event, failed, problem] = await pull_events(Images(cast(Runtime, Node())), "Never")
+    assert failed == ("Warning", "Failed", "Error: ErrImageNeverPull")
     assert event[:2] == ("Warning", "ErrImageNeverPull") and problem[1] == "ErrImageNeverPull"
 
 

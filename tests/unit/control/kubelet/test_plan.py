@@ -13,6 +13,8 @@ from knarr.control.kubelet.decisions.actions import (
     StopSandbox,
 )
 from knarr.control.kubelet.decisions.plan import Failure, Plan, ProbeState, View, plan_pod
+from knarr.control.kubelet.decisions.qos import limits_of
+from knarr.protos.k8s import core_v1_pb2 as core
 
 EMPTY_VIEW = View()
 
@@ -267,3 +269,12 @@ def test_a_pod_whose_lost_containers_may_not_run_again_gets_no_sandbox(pod: Any,
     job = pod("main", init=("one",), restartPolicy="Never")
     job.status.containerStatuses.add(name="main", containerID="knarr://a", state={"running": {}})
     assert plan_pod(job, state(), EMPTY_VIEW, now).actions == ()
+
+
+def test_a_new_image_or_size_ends_the_backoff(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
+    crashed = container("main", "exited", code=1, backoff_s=300.0, limits=limits_of(core.Container(), {}))
+    runtime = state(sandbox(), crashed)
+    assert starts(plan_pod(pod(), runtime, EMPTY_VIEW, now)) == []
+    larger = {"name": "main", "image": "main:1", "resources": {"limits": {"memory": "1Gi"}}}
+    for changed in ({"name": "main", "image": "fixed:1"}, larger):
+        assert plan_pod(pod(changed), runtime, EMPTY_VIEW, now).actions == (StartContainer("main", 1, "s0", 10.0),)

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from knarr.control.api.pods.waiting import start_failure
 from knarr.control.kubelet.decisions.plan import Failure, ProbeState, View
 from knarr.control.kubelet.decisions.podstatus import pod_status
 from knarr.control.kubelet.decisions.state import User
@@ -239,3 +240,28 @@ def test_a_pod_runs_until_its_sidecars_have_stopped(
     assert pod_status(job, state(*done, container("logs", "running")), EMPTY_VIEW, now).phase == "Running"
     status = pod_status(job, state(*done, container("logs", "exited", code=143, backoff_s=10)), EMPTY_VIEW, now)
     assert (status.phase, status.initContainerStatuses[0].state.terminated.exitCode) == ("Succeeded", 143)
+
+
+def test_a_missing_volume_keeps_the_containers_creating(pod: Any, state: Any, now: float) -> None:
+    failures = {"": Failure("FailedMount", "no volume", now, now + 1), "a": Failure("ErrImagePull", "", now, now + 1)}
+    status = pod_status(pod("b", "a"), state(), View(failures=failures), now)
+    waiting = [(entry.name, entry.state.waiting.reason) for entry in status.containerStatuses]
+    assert waiting == [("a", "ContainerCreating"), ("b", "ContainerCreating")]
+    assert start_failure(status.containerStatuses[0].state.waiting) == "FailedMount"
+    assert not start_failure(pod_status(pod(), state(), EMPTY_VIEW, now).containerStatuses[0].state.waiting)
+
+
+def test_deletion_terminates_only_the_containers_that_were_due_to_start(pod: Any, state: Any, now: float) -> None:
+    status = pod_status(pod("main", init=("one", "two"), deleting=30), state(), EMPTY_VIEW, now)
+    states = [entry.state for entry in (*status.initContainerStatuses, *status.containerStatuses)]
+    reasons = [state.terminated.reason or state.waiting.reason for state in states]
+    assert (status.phase, reasons) == ("Failed", ["ContainerStatusUnknown", "PodInitializing", "PodInitializing"])
+
+
+def test_a_program_that_cannot_start_is_a_crash_loop(
+    pod: Any, state: Any, sandbox: Any, container: Any, now: float
+) -> None:
+    failed = container("main", "exited", code=128, reason="StartError", backoff_s=10.0)
+    view = View(failures={"main": Failure("RunContainerError", "no such program", now, now + 1)})
+    (entry,) = pod_status(pod(), state(sandbox(), failed), view, now).containerStatuses
+    assert (entry.state.waiting.reason, entry.lastState.terminated.reason) == ("CrashLoopBackOff", "StartError")

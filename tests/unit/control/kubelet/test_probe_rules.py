@@ -1,10 +1,14 @@
 """What probes and hooks send, and when probes run and count. The expected values are those of Kubernetes' kubelet."""
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
+from grpc import StatusCode
 
+from knarr.control.kubelet.cri.runtime import RuntimeCallError
 from knarr.control.kubelet.decisions.cri_config import subpath_of
 from knarr.control.kubelet.decisions.env import ConfigError, expand, probe_command
 from knarr.control.kubelet.probing.probes import Prober, http_headers
@@ -53,4 +57,24 @@ async def test_an_unknown_port_name_is_reported_and_restarts_nothing(pod: Any, c
         prober.sync(pod({"name": "main", "livenessProbe": probe}), {"main": container("main", "running")}, "", tasks)
         assert "couldn't find port: typo" in await messages.get()
         assert not prober.results["main-0"].failed
+        prober.stop()
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "failed"),
+    [
+        (StatusCode.UNKNOWN, "errored and resulted in unknown state", ""),
+        (StatusCode.DEADLINE_EXCEEDED, "failed", "liveness"),
+    ],
+)
+async def test_a_command_that_cannot_start_restarts_nothing_but_one_that_times_out_does(
+    pod: Any, container: Any, code: StatusCode, verdict: str, failed: str
+) -> None:
+    runtime = SimpleNamespace(call=AsyncMock(side_effect=RuntimeCallError("ExecSync", code, "why")))
+    probe = {"exec": {"command": ["check"]}, "failureThreshold": 1}
+    messages: asyncio.Queue[str] = asyncio.Queue()
+    async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+        prober = Prober(runtime, None, lambda: None, lambda *args: messages.put_nowait(args[2]))
+        prober.sync(pod({"name": "main", "livenessProbe": probe}), {"main": container("main", "running")}, "", tasks)
+        assert (await messages.get(), prober.results["main-0"].failed) == (f"{verdict}: why", failed)
         prober.stop()

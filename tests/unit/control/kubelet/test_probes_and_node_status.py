@@ -94,7 +94,7 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
             assert not prober.results["main-0"].ready and not prober.results["main-0"].failed
             prober.sync(pod(spec), {}, "127.0.0.1", tasks)
             assert prober.results == {}
-    assert messages[0] == "HTTP probe failed with statuscode: 503"
+    assert messages[0] == "failed: HTTP probe failed with statuscode: 503"
     await runner.cleanup()
 
 

@@ -1,7 +1,6 @@
 """A pod's tokens are cached and renewed before they expire; CSI drivers get their own."""
 
 import json
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,7 +10,7 @@ from knarr.control.api import meta
 from knarr.control.client import errors
 from knarr.control.kubelet.decisions.env import ConfigError, Sources
 from knarr.control.kubelet.storage.csi.mounter import tokens_of
-from knarr.control.kubelet.storage.volumes import Volumes
+from knarr.control.kubelet.storage.projection import files_of
 from knarr.control.kubelet.tokens import Tokens
 from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
@@ -38,13 +37,13 @@ def with_token(pod: Any, **spec: Any) -> Any:
     return pod(volumes=[{"name": "v", "projected": {"sources": [token]}}], **spec)
 
 
-async def test_a_token_is_renewed_when_most_of_its_lifetime_has_passed(tmp_path: Path, pod: Any) -> None:
+async def test_a_token_is_renewed_when_most_of_its_lifetime_has_passed(pod: Any) -> None:
     web, services = with_token(pod, serviceAccountName="robot"), SimpleNamespace(client=Api())
     tokens = Tokens(services)  # type: ignore[arg-type]
     for at, expected in ((0.0, "robot-1"), (799.0, "robot-1"), (801.0, "robot-2"), (1.0, "robot-3")):  # set back
         services.now = lambda at=at: at
-        volume = Volumes(tmp_path).mount(web, Sources(tokens=await tokens.of(web)))["v"]
-        assert (Path(volume) / "token").read_text() == expected
+        (token,) = files_of(web, web.spec.volumes[0], Sources(tokens=await tokens.of(web)))
+        assert token.content.decode() == expected
 
 
 async def test_a_token_is_requested_again_until_the_clock_of_the_api_server_has_jumped_too(pod: Any) -> None:

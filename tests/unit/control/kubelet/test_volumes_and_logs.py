@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,39 +12,42 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from knarr.containers.crilog import Formatter, parse, stamp_ns, tail_offset
+from knarr.control.api.pods.references import containers_of
 from knarr.control.kubelet.cri import cgroups
 from knarr.control.kubelet.decisions.cri_config import Inputs, _mounts
 from knarr.control.kubelet.decisions.env import ConfigError, Sources
+from knarr.control.kubelet.decisions.hosts_file import hosts_text
 from knarr.control.kubelet.logs.reader import Query, last_output, read_log
+from knarr.control.kubelet.storage.atomic_writer import Ownership, write_files
 from knarr.control.kubelet.storage.csi.mounter import Mounter
 from knarr.control.kubelet.storage.csi.ownership import applies_fs_group
 from knarr.control.kubelet.storage.csi.requests import VolumeSpec
-from knarr.control.kubelet.storage.volumes import (
-    File,
-    Volumes,
-    files_of,
-    hosts_text,
-    referenced_objects,
-    refuse_block_volumes,
-    write_files,
-)
+from knarr.control.kubelet.storage.projection import File, files_of, objects_of_variables, objects_of_volumes
+from knarr.control.kubelet.storage.volumes import Volumes, refuse_block_volumes
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
 
+def mount(volumes: Volumes, web: core.Pod, sources: Sources) -> dict[str, str]:
+    return {volume.name: str(volumes.mount(web, volume, sources)) for volume in web.spec.volumes}
+
+
 def test_a_volume_is_updated_atomically_and_stale_files_are_removed(tmp_path: Path) -> None:
-    write_files(tmp_path / "v", [File("a", b"1", 0o644), File("d/b", b"2", 0o600)])
-    assert (tmp_path / "v/a").read_text() == "1"
-    assert (tmp_path / "v/d/b").stat().st_mode & 0o777 == 0o600
-    before = (tmp_path / "v/..data").readlink()
-    write_files(tmp_path / "v", [File("a", b"1", 0o644), File("d/b", b"2", 0o600)])
-    assert (tmp_path / "v/..data").readlink() == before
-    write_files(tmp_path / "v", [File("a", b"3", 0o644)])
-    assert (tmp_path / "v/a").read_text() == "3"
-    assert not (tmp_path / "v/d").exists()
-    assert len([entry for entry in (tmp_path / "v").iterdir() if entry.is_dir() and not entry.is_symlink()]) == 1
+    write_files(tmp_path, [File("a", b"1", 0o644), File("d/b", b"2", 0o600)], Ownership())
+    assert (tmp_path / "a").read_text() == "1"
+    assert (tmp_path / "d/b").stat().st_mode & 0o777 == 0o600
+    before = (tmp_path / "..data").readlink()
+    (tmp_path / "a").unlink()  # as if the kubelet was killed before it made the link
+    write_files(tmp_path, [File("a", b"1", 0o644), File("d/b", b"2", 0o600)], Ownership())
+    assert ((tmp_path / "..data").readlink(), (tmp_path / "a").read_text()) == (before, "1")
+    (tmp_path / "mount-point").mkdir()
+    write_files(tmp_path, [File("a", b"3", 0o644)], Ownership())
+    assert (tmp_path / "a").read_text() == "3"
+    current = (tmp_path / "..data").readlink().name
+    assert {entry.name for entry in tmp_path.iterdir()} == {"..data", current, "a", "mount-point"}
 
 
+@pytest.mark.root
 def test_kinds_of_volume(tmp_path: Path, pod: Any) -> None:
     projected = {
         "sources": [
@@ -62,9 +64,9 @@ def test_kinds_of_volume(tmp_path: Path, pod: Any) -> None:
             {"name": "untyped", "hostPath": {"path": str(tmp_path / "new" / "too")}},
         ]
     )
-    assert referenced_objects(web) == ({"c"}, {"s"})
+    assert objects_of_volumes(web.spec.volumes) == ({"c"}, {"s"})
     sources = Sources({"c": core.ConfigMap(data={"k": "v"})}, {"s": core.Secret(data={"p": b"\0"})})
-    paths = Volumes(tmp_path / "pods").mount(web, sources)
+    paths = mount(Volumes(tmp_path / "pods"), web, sources)
     assert (Path(paths["all"]) / "conf/k").read_text() == "v"
     assert (Path(paths["all"]) / "p").read_bytes() == b"\0"
     assert (Path(paths["all"]) / "name").read_text() == "web"
@@ -79,8 +81,9 @@ def test_secrets_can_be_read_by_the_pods_group(tmp_path: Path, pod: Any) -> None
     """See securityContext.fsGroup; without it, a non-root user cannot read a file with mode 0400."""
     web = pod(volumes=[{"name": "v", "secret": {"secretName": "s", "defaultMode": 0o400}}])
     web.spec.securityContext.fsGroup = 2000
-    path = Volumes(tmp_path).mount(web, Sources({}, {"s": core.Secret(data={"p": b"x"})}))["v"]
+    path = mount(Volumes(tmp_path), web, Sources({}, {"s": core.Secret(data={"p": b"x"})}))["v"]
     st = (Path(path) / "p").stat()
+    Volumes(tmp_path).remove("u1")
     assert (st.st_uid, st.st_gid, st.st_mode & 0o777) == (0, 2000, 0o440)
 
 
@@ -102,7 +105,8 @@ def test_a_token_is_private_if_all_containers_can_still_read_it(
     web = pod("a", "b", volumes=[volume], securityContext=context)
     if other_user:
         web.spec.containers[1].securityContext.runAsUser = other_user
-    token = Path(Volumes(tmp_path).mount(web, Sources(tokens={("", 0): "t"}))["v"], "token").stat()
+    token = Path(mount(Volumes(tmp_path), web, Sources(tokens={("", 0): "t"}))["v"], "token").stat()
+    Volumes(tmp_path).remove("u1")
     assert (token.st_uid, token.st_gid, token.st_mode & 0o777) == expected
 
 
@@ -113,19 +117,9 @@ def test_fs_group_applies_to_csi_volumes_with_single_node_access(mode: str, chan
     assert applies_fs_group(CSIDriver(), VolumeSpec("v", "driver", "handle", fs_type="ext4", modes=[mode])) is changes
 
 
-def test_containers_that_start_at_the_same_time_share_a_volume(tmp_path: Path, pod: Any) -> None:
-    web = pod("a", "b", volumes=[{"name": "v", "configMap": {"name": "c"}}])
-    sources = Sources({"c": core.ConfigMap(data={name: name for name in "abcde"})})
-    for number in range(100):
-        volumes = Volumes(tmp_path / str(number))
-        with ThreadPoolExecutor(3) as threads:
-            paths = list(threads.map(lambda _, at=volumes: at.mount(web, sources)["v"], range(3)))
-        assert {(Path(path) / "e").read_text() for path in paths} == {"e"}
-
-
 def test_a_very_deep_directory_tree_is_removed_with_its_pod(tmp_path: Path, pod: Any) -> None:
     volumes = Volumes(tmp_path / "pods")
-    parent_fd = os.open(volumes.mount(pod(volumes=[{"name": "v", "emptyDir": {}}]), Sources())["v"], os.O_RDONLY)
+    parent_fd = os.open(mount(volumes, pod(volumes=[{"name": "v", "emptyDir": {}}]), Sources())["v"], os.O_RDONLY)
     for _ in range(3000):
         os.mkdir("d", dir_fd=parent_fd)
         child_fd = os.open("d", os.O_RDONLY, dir_fd=parent_fd)
@@ -151,10 +145,9 @@ def test_an_empty_dir_in_memory_is_a_tmpfs_of_its_size(tmp_path: Path, pod: Any)
     web.spec.securityContext.fsGroup = 2000
     sources = Sources(allocatable={"memory": "64Mi"})
     volumes = Volumes(tmp_path)
-    with ThreadPoolExecutor(3) as threads:
-        paths, *_ = threads.map(lambda _: volumes.mount(web, sources), range(3))
+    paths = mount(volumes, web, sources)
     (Path(paths["small"]) / "secret").write_text("x")
-    assert Volumes(tmp_path).mount(web, sources) == paths, "a restarted kubelet"
+    assert mount(Volumes(tmp_path), web, sources) == paths, "a restarted kubelet"
     assert (Path(paths["small"]) / "secret").read_text() == "x"
     assert ["tmpfs" in row and "size=8192k" in row for row in _mounted(paths["all"])] == [True]
     assert ["tmpfs" in row and "size=1024k" in row for row in _mounted(paths["small"])] == [True]
@@ -165,7 +158,7 @@ def test_an_empty_dir_in_memory_is_a_tmpfs_of_its_size(tmp_path: Path, pod: Any)
     Volumes(tmp_path).subpath(web, "main", 0, paths["all"], "below")
     Volumes(tmp_path).unmount("u1")
     assert not _mounted(paths["all"]) and not _mounted(paths["small"]) and not list(Path(paths["small"]).iterdir())
-    Volumes(tmp_path).mount(web, sources)
+    mount(Volumes(tmp_path), web, sources)
     Volumes(tmp_path).remove("u1")
     assert not _mounted(paths["all"]) and not (tmp_path / "u1").exists()
 
@@ -181,7 +174,7 @@ def test_volumes_that_cannot_be_set_up_report_the_reason(tmp_path: Path, pod: An
         ),
     ):
         with pytest.raises(ConfigError, match=message):
-            Volumes(tmp_path).mount(pod(volumes=[{"name": "v", **volume}]), Sources())
+            mount(Volumes(tmp_path), pod(volumes=[{"name": "v", **volume}]), Sources())
 
 
 def test_a_cgroup_that_the_runtime_removes_concurrently_is_tolerated(
@@ -312,7 +305,7 @@ def test_host_paths_below_the_standard_directory_map_to_the_kubelet_root(tmp_pat
         source.path, source.type = f"/var/lib/kubelet/{name}/", "Directory"
         container.volumeMounts.add(name=name, mountPath=target)
         (tmp_path / name).mkdir()
-    paths = Volumes(tmp_path / "pods").mount(driver, Sources({}, {}))
+    paths = mount(Volumes(tmp_path / "pods"), driver, Sources({}, {}))
     mounts = {mount.container_path: mount.host_path for mount in _mounts(driver, container, Inputs({}, paths, "i"))}
     pods = str(tmp_path / "pods")
     assert mounts == {"/var/lib/kubelet/pods": pods, pods: pods, "/csi": str(tmp_path / "plugins")}
@@ -330,7 +323,7 @@ def test_a_file_mode_of_zero_is_not_the_default(pod: Any, source: dict[str, Any]
 
 def test_objects_of_ephemeral_containers_are_fetched(pod: Any) -> None:
     debugger = {"name": "debug", "image": "i", "envFrom": [{"secretRef": {"name": "s", "optional": True}}]}
-    assert referenced_objects(pod(ephemeralContainers=[debugger])) == (set(), {"s"})
+    assert objects_of_variables(containers_of(pod(ephemeralContainers=[debugger]).spec)) == (set(), {"s"})
 
 
 def test_a_pod_with_a_block_volume_does_not_start(pod: Any) -> None:

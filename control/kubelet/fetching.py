@@ -1,0 +1,32 @@
+"""Reads the objects that a pod refers to from the API."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any
+
+from knarr.control.api.storage import claims
+from knarr.control.client import Client, errors
+from knarr.control.kubelet.authorizer_lag import when_authorized
+from knarr.protos.k8s import core_v1_pb2 as core
+
+
+async def fetch(client: Client, cls: type[Any], names: Iterable[str], namespace: str) -> dict[str, Any]:
+    """The objects by name; None for one that does not exist. Raises ApiError."""
+
+    async def fetch_one(name: str) -> Any:
+        try:
+            return await when_authorized(lambda: client.get(cls, name, namespace=namespace))
+        except errors.NotFound:
+            return None
+
+    ordered = sorted(set(names))
+    return dict(zip(ordered, await asyncio.gather(*(fetch_one(name) for name in ordered)), strict=True))
+
+
+async def fetch_claimed_volumes(client: Client, pod: core.Pod) -> dict[str, core.PersistentVolume | None]:
+    """The PersistentVolumes of the pod's claims, by claim name; None for an unbound claim. Raises ApiError."""
+    claimed = await fetch(client, core.PersistentVolumeClaim, claims.used_by(pod), pod.metadata.namespace)
+    usable = {name: claim for name, claim in claimed.items() if claim and not claims.ownership_error(pod, claim)}
+    bound = {name: claim.spec.volumeName for name, claim in usable.items() if claims.is_bound(claim)}
+    volumes = await fetch(client, core.PersistentVolume, bound.values(), "")
+    return {name: volumes.get(bound.get(name, "")) for name in claimed}

@@ -1,0 +1,192 @@
+"""The volumes of one pod, from before its sandbox starts until its last container has exited.
+
+A volume is set up when a container first needs it, so one that no container uses never is. Each volume succeeds or
+fails on its own, and a failure is a ``FailedMount`` event. Once a volume is set up it stays so: if its ConfigMap is
+deleted, it keeps its files, containers still restart, and the pod's other volumes are still updated.
+
+Volumes are updated every minute, before a container starts, and when the pod's metadata or resources change.
+"""
+
+import asyncio
+import random
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from knarr.concurrency.tasks import in_thread
+from knarr.control.api import meta
+from knarr.control.api.pods.references import containers_of
+from knarr.control.api.pods.waiting import FAILED_MOUNT
+from knarr.control.api.storage import claims
+from knarr.control.client import errors
+from knarr.control.kubelet.decisions.cri_config import is_projected
+from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.decisions.plan import is_terminal
+from knarr.control.kubelet.fetching import fetch, fetch_claimed_volumes
+from knarr.control.kubelet.shared_state import PodState
+from knarr.control.kubelet.storage import exclusive, nfs
+from knarr.control.kubelet.storage.projection import objects_of_volumes, used_volumes
+from knarr.control.kubelet.storage.volumes import refuse_block_volumes
+from knarr.control.kubelet.tokens import Tokens
+from knarr.protos.k8s import core_v1_pb2 as core
+
+REFRESH_S, REFRESH_S_MIN = 60.0, 2.0
+"""The interval of updates, and the first one after a jump of the clock, seconds."""
+
+
+class MountError(Exception):
+    """A volume cannot be set up now. An event has reported it."""
+
+
+class PodVolumes:
+    """Sets up, updates and unmounts the volumes of one pod. Their paths are in ``subject.volume_paths``."""
+
+    def __init__(self, subject: PodState) -> None:
+        self._subject, self._services = subject, subject.services
+        self._tokens = Tokens(subject.services)
+        self._lock = asyncio.Lock()  # containers are prepared in parallel, and beside the updates
+        self._is_due = asyncio.Event()
+        self._interval_s = REFRESH_S
+        self._is_closed = False
+        self.claimed: dict[str, core.PersistentVolume | None] = {}
+        """The PersistentVolumes of the claims that are set up, by claim name."""
+
+    async def mount(self, pod: core.Pod, starting: core.Container | None = None, update: bool = False) -> None:
+        """Set up the volumes of the pod's containers; those of an ephemeral one only if it is ``starting``.
+
+        ``update``: also update those that are set up. Raises MountError.
+        """
+        specs = [*pod.spec.initContainers, *pod.spec.containers, *filter(None, [starting])]
+        async with self._lock:
+            paths = self._subject.volume_paths
+            volumes = used_volumes(pod, specs)
+            due = [volume for volume in volumes if volume.name not in paths or (update and _changes(pod, volume))]
+            failures = await self._set_up_all(pod, due) if due and not self._is_closed else {}
+        for volume in volumes:
+            if volume.name not in paths:
+                raise MountError(failures.get(volume.name, "the pod has terminated"))
+
+    def update_soon(self, repeats: bool = False) -> None:
+        """Update the volumes now. ``repeats``: and again soon, because after a jump of the clock the API server may
+        need new certificates, or still have the old time."""
+        if repeats:
+            self._interval_s = REFRESH_S_MIN
+        self._is_due.set()
+
+    async def keep_updated(self) -> None:
+        """Update the volumes until canceled."""
+        # The threads of pods that started together would otherwise compete for the GIL at each update.
+        jitter = random.uniform(0.9, 1)
+        while True:
+            try:
+                await asyncio.wait_for(self._is_due.wait(), self._interval_s * jitter)
+            except TimeoutError:
+                self._interval_s = min(2 * self._interval_s, REFRESH_S)
+            self._is_due.clear()
+            await self._update()
+
+    async def close(self) -> None:
+        """Wait for the current update, and start no other: the volumes are about to be unmounted."""
+        self._is_closed = True
+        async with self._lock:
+            self._subject.volume_paths.clear()
+
+    async def _update(self) -> None:
+        async with self._lock:
+            pod, paths = self._subject.pod, self._subject.volume_paths
+            if pod is None or meta.is_deleting(pod) or is_terminal(pod) or self._is_closed:
+                return
+            volumes = [volume for volume in used_volumes(pod, containers_of(pod.spec)) if _changes(pod, volume)]
+            if not self._is_running():  # otherwise an earlier kubelet may have set them up
+                volumes = [volume for volume in volumes if volume.name in paths]
+            await self._set_up_all(pod, volumes)
+
+    def _is_running(self) -> bool:
+        runtime = self._subject.runtime
+        return runtime is not None and not all(container.over for container in runtime.containers)
+
+    async def _set_up_all(self, pod: core.Pod, volumes: Sequence[core.Volume]) -> dict[str, str]:
+        """Set up or update the volumes, and return the messages of those that fail, by name."""
+        claiming = [volume for volume in volumes if claims.name_for(pod, volume)]
+        others = [volume for volume in volumes if volume not in claiming]
+        results = await asyncio.gather(
+            self._set_up_claims(pod, claiming), *(self._try(pod, volume, {}) for volume in others)
+        )
+        failures = {}
+        for name, cause in (item for result in results for item in result.items()):
+            failures[name] = f'MountVolume.SetUp failed for volume "{name}" : {cause}'
+            self._subject.event("Warning", FAILED_MOUNT, failures[name])
+        return failures
+
+    async def _set_up_claims(self, pod: core.Pod, volumes: Sequence[core.Volume]) -> dict[str, str]:
+        """Claims are acquired together: otherwise two pods could each hold a ReadWriteOncePod volume of the other."""
+        if not volumes:
+            return {}
+        try:
+            claimed = await fetch_claimed_volumes(self._services.client, _with_volumes(pod, volumes))
+            self._acquire(pod, claimed)
+        except (ConfigError, errors.ApiError, OSError) as err:
+            return {volume.name: str(err) for volume in volumes}
+        self.claimed |= claimed
+        failures: dict[str, str] = {}
+        for volume in volumes:
+            failures |= await self._try(pod, volume, claimed)
+        return failures
+
+    def _acquire(self, pod: core.Pod, claimed: nfs.Claimed) -> None:
+        """Raises ConfigError, OSError. What a pod already runs with is not refused."""
+        is_new = not self._is_running()
+        if is_new:
+            refuse_block_volumes(pod, claimed)
+        taken = exclusive.acquire(self._pod_dir(), claimed.values())
+        if taken and is_new:
+            mode = claims.READ_WRITE_ONCE_POD
+            raise ConfigError(f"volume {taken} uses the {mode} access mode and is already in use by another pod")
+
+    async def _try(self, pod: core.Pod, volume: core.Volume, claimed: nfs.Claimed) -> dict[str, str]:
+        """Set up or update one volume. Returns the cause by the volume's name if that fails."""
+        try:
+            self._subject.volume_paths[volume.name] = await self._set_up(pod, volume, claimed)
+        except (ConfigError, errors.ApiError, OSError, ValueError, OverflowError) as err:  # ValueError: a bad field
+            return {volume.name: str(err)}
+        return {}
+
+    async def _set_up(self, pod: core.Pod, volume: core.Volume, claimed: nfs.Claimed) -> str:
+        """Set up one volume, and return its path."""
+        services, namespace, narrowed = self._services, pod.metadata.namespace, _with_volumes(pod, [volume])
+        mounted = await nfs.mount(narrowed, claimed, self._pod_dir() / "volumes")
+        if services.mounter is not None:
+            mounted |= await services.mounter.mount(narrowed, claimed)
+        if mounted:
+            return mounted[volume.name]
+        map_names, secret_names = objects_of_volumes([volume])
+        maps, secrets, tokens = await asyncio.gather(
+            fetch(services.client, core.ConfigMap, map_names, namespace),
+            fetch(services.client, core.Secret, secret_names, namespace),
+            self._tokens.of(narrowed),
+        )
+        sources = replace(self._subject.sources(), config_maps=maps, secrets=secrets, tokens=tokens)
+        sources = replace(sources, claimed=claimed, is_running=self._is_running())
+        return str(await in_thread(services.volumes.mount, pod, volume, sources))
+
+    def _pod_dir(self) -> Path:
+        return self._services.volumes.pod_dir(self._subject.uid)
+
+
+def _changes(pod: core.Pod, volume: core.Volume) -> bool:
+    """Whether a volume needs updates. A storage driver may have to expand its volume, or to get new tokens."""
+    return is_projected(volume) or volume.volumeSource.HasField("csi") or bool(claims.name_for(pod, volume))
+
+
+def _with_volumes(pod: core.Pod, volumes: Sequence[core.Volume]) -> core.Pod:
+    narrowed: core.Pod = meta.copy_of(pod)
+    del narrowed.spec.volumes[:]
+    narrowed.spec.volumes.extend(volumes)
+    return narrowed
+
+
+def affects_volumes(old: core.Pod, new: core.Pod) -> bool:
+    """Whether a change of the pod updates its volumes at once. Users set an annotation to that end. Pure."""
+    if old.metadata.labels != new.metadata.labels or old.metadata.annotations != new.metadata.annotations:
+        return True
+    return old.spec != new.spec

@@ -1,0 +1,98 @@
+"""Writes the files of a configMap, secret, downwardAPI or projected volume, in Kubernetes' layout.
+
+The files are in a directory that is named after the time, ``..data`` links to it, and each visible name links into
+``..data``. An update writes a new directory and renames the link, so that readers see either all old or all new files.
+Programs that reload their configuration watch for that rename.
+"""
+
+import os
+import shutil
+import stat
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from knarr.control.kubelet.storage.projection import File
+from knarr.linux.privileges import PRIVILEGES
+
+DATA = "..data"
+
+
+@dataclass(frozen=True)
+class Ownership:
+    """The pod's ``fsGroup``, and the offset of its IDs on the node (see ``userns.shift_of``)."""
+
+    group: int | None = None
+    shift: int = 0
+
+    def ids(self, user: int = -1) -> tuple[int, int]:
+        """The user and group of a file on the node, as for chown: -1 leaves it to root."""
+        group = -1 if self.group is None else self.group
+        if self.shift:
+            user, group = max(user, 0) + self.shift, max(group, 0) + self.shift
+        return PRIVILEGES.owner(user, group)
+
+    def directory_mode(self, mode: int) -> int:
+        """With a group, new files in a directory inherit it."""
+        return mode if self.group is None else mode | stat.S_ISGID
+
+    def apply(self, path: Path, mode: int, user: int = -1) -> None:
+        """Set the owner and the mode of a file."""
+        if self.ids(user) != (-1, -1):
+            os.chown(path, *self.ids(user))
+        path.chmod(mode)
+
+
+def write_files(path: Path, files: Iterable[File], ownership: Ownership) -> None:
+    """Replace the files of the volume at ``path`` atomically; do nothing if they are the same already.
+
+    The group, if there is one, may read the files whatever their mode is. Of two files with one path, the last counts.
+    """
+    desired = {file.path: file for file in files}
+    data = path / DATA
+    if not (data.is_symlink() and _has_content(data, desired)):
+        fresh = path / _directory_name(time.time_ns())
+        _write_directory(fresh, desired.values(), ownership)
+        link = path / "..data_tmp"
+        link.unlink(missing_ok=True)
+        link.symlink_to(fresh.name)
+        link.rename(data)
+    # This also completes an update that was interrupted.
+    _link_names(path, {name.split("/")[0] for name in desired})
+    current = data.readlink().name
+    for entry in path.glob("..[0-9]*"):
+        if entry.name != current:
+            shutil.rmtree(entry, ignore_errors=True)
+
+
+def _directory_name(time_ns: int) -> str:
+    seconds, nanoseconds = divmod(time_ns, 10**9)
+    return time.strftime("..%Y_%m_%d_%H_%M_%S.", time.gmtime(seconds)) + f"{nanoseconds:09}"
+
+
+def _write_directory(directory: Path, files: Iterable[File], ownership: Ownership) -> None:
+    directory.mkdir()
+    ownership.apply(directory, ownership.directory_mode(0o755))
+    for file in files:
+        target = directory / file.path
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.write_bytes(file.content)
+        ownership.apply(target, file.mode if ownership.group is None else file.mode | 0o440, file.owner)
+
+
+def _has_content(data: Path, files: dict[str, File]) -> bool:
+    existing = {str(entry.relative_to(data)): entry for entry in data.rglob("*") if entry.is_file()}
+    if existing.keys() != files.keys():
+        return False
+    return all(existing[name].read_bytes() == file.content for name, file in files.items())
+
+
+def _link_names(path: Path, names: set[str]) -> None:
+    """Create the visible names, and remove those that are gone. Directories stay, since they are mount points."""
+    for name in names:
+        if not os.path.lexists(path / name):
+            (path / name).symlink_to(f"{DATA}/{name}")
+    for entry in path.iterdir():
+        if entry.is_symlink() and entry.name != DATA and entry.name not in names:
+            entry.unlink()
