@@ -26,6 +26,21 @@ from knarr.ctl.projects.compose.project import RESOURCES
 PAGE = Path(__file__).parents[1] / "docs/compatibility.md"
 WIDTH = 120
 
+POD_DIFFERENCES = (
+    "Most steps are faster, and a start that fails is retried at least every 10 s.",
+    "The messages of events and of waiting containers differ. Those of `BackOff` and `DNSConfigForming` are the same,"
+    " and so are those of `FailedMount` for a missing object, key or host path.",
+    "A container that waits for a volume has the message of the `FailedMount` event in its status, too.",
+    "No event is dropped. Kubernetes' kubelet drops most of a pod's events after the first 25 of a type.",
+    "A failed pull causes no crash-loop back-off, and a restart of the kubelet does not reset one.",
+    "The previous instance of a container is kept for its log and `lastState`, also after the container has finished.",
+    "The log of a container that could not start is empty, as with containerd.",
+    "The conditions of a deleted pod have the reason `PodFailed` or `PodCompleted`.",
+    "The downward API does not add the annotations `kubernetes.io/config.seen` and `kubernetes.io/config.source`.",
+    "Container statuses lack `allocatedResourcesStatus`.",
+)
+"""How knarr's kubelet differs from Kubernetes'. `tests/support/pod_twin/outcome.py` ignores these differences."""
+
 
 def paragraph(text: str) -> str:
     """Text, wrapped to the width of the page."""
@@ -100,12 +115,25 @@ def kubernetes_fields() -> Iterator[str]:
         only to a Pod; other kinds are refused.
     """)
     yield "### Supported with a difference"
-    yield paragraph("""
-        These cause no warning. Also, `containerStatuses` are in the order of the spec, not sorted by name, and lack
-        `allocatedResourcesStatus`; and the messages of some events differ.
-    """)
+    yield "These cause no warning."
     yield table(("field", "in knarr"), ((_format_fields([name]), text) for name, text in LIMITS.items()))
+    yield from _pods()
     yield from _leniencies()
+
+
+def _pods() -> Iterator[str]:
+    yield "## Pods"
+    yield paragraph("""
+        knarr's kubelet is compared with Kubernetes' kubelet 1.34.3 on generated pods.
+    """)
+    yield paragraph("""
+        Each pod runs on both kubelets, with knarr's runtime and API server. The test compares what its containers see
+        (files, modes, owners, mounts, variables, limits) and what a user sees (status, events, logs). It does so again
+        after a restart of the kubelets, a change of the pod or its ConfigMaps, and its deletion. A pod that differs is
+        run once more, because load causes differences of its own. The generator omits the fields of the tables above,
+        and the comparison ignores these deliberate differences:
+    """)
+    yield "\n".join(f"- {text}" for text in POD_DIFFERENCES)
 
 
 def _leniencies() -> Iterator[str]:

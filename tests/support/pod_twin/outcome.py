@@ -1,0 +1,140 @@
+"""What is compared of a pod: its status, events and logs, without what differs between any two runs. Pure."""
+
+import re
+
+VARYING = (
+    (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UID"),
+    (r"\b[0-9a-f]{64}\b", "ID"),
+    (r"\b10\.251\.\d+\.\d+", "IP"),
+    (r"\.\.\d{4}(_\d\d){5}\.\d+", "..TIME"),
+    (r"kube-api-access-\w+", "kube-api-access"),
+    (r"\b(ours|real)(?![a-z])", "SIDE"),
+    (r"\b(test|reference)-node\b", "NODE"),
+)
+SHOWN_OF_MESSAGE = {
+    "FailedMount": r'MountVolume.SetUp failed for volume "\S+" : (\w+ "\S+" not found|.*non-existent.*|hostPath.*)?',
+    "Unhealthy": r"\w+ probe (failed|errored and resulted in unknown state):",
+    "BackOff": r".*",
+    "DNSConfigForming": r".*",
+}
+"""The part of an event's message that is compared, by reason. Of the other events, only the reason is."""
+REMOVED_LOG = re.compile("unable to retrieve container logs|previous terminated container")
+"""Kubernetes' response if it has already removed an earlier instance."""
+EVENTS_MAX = 24
+"""After about so many events of one type for a pod, Kubernetes' kubelet drops the others."""
+INTERNAL_ANNOTATION = re.compile(r":kubernetes\.io/config\.(seen|source)=")
+LINES_MAX = 6
+CAUSED_BY_LOAD = re.compile(r"failed to sync \w+ cache|not registered")
+
+
+def normalize(text):
+    """``text`` with placeholders for IDs, addresses, times and the names of the two sides."""
+    for pattern, placeholder in VARYING:
+        text = re.sub(pattern, placeholder, text)
+    return text
+
+
+def statuses_of(pod):
+    """The statuses of all containers."""
+    keys = ("initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses")
+    return [entry for key in keys for entry in pod.get("status", {}).get(key, [])]
+
+
+def of_status(pod, events):
+    """What a user sees of a pod and its events, as a flat dict."""
+    status = pod.get("status", {})
+    found = {key: status.get(key) for key in ("phase", "reason", "message", "qosClass")}
+    found["order"] = [entry["name"] for entry in statuses_of(pod)]
+    found["is current"] = status.get("observedGeneration") == pod["metadata"]["generation"]
+    # Kubernetes does not update the reasons when a deleted pod becomes Failed.
+    shown = ["status"] if "deletionTimestamp" in pod["metadata"] else ["status", "reason", "message"]
+    for condition in status.get("conditions", []):
+        found[f"condition {condition['type']}"] = [condition.get(key) for key in shown]
+    for kind in ("Normal", "Warning"):
+        found[f"drops {kind}"] = sum(event["count"] for event in events if event["type"] == kind) >= EVENTS_MAX
+    # Kubernetes treats a failed pull like a restart, and reports a back-off for it.
+    unpulled = {_container_of(event) for event in events if event["reason"] == "ErrImageNeverPull"}
+    events = [event for event in events if event["reason"] != "BackOff" or _container_of(event) not in unpulled]
+    events = [event for event in events if not CAUSED_BY_LOAD.search(event["message"])]
+    found |= {f"event {_describe(event)}": True for event in events}
+    for entry in statuses_of(pod):
+        is_looping = any(e["reason"] == "BackOff" and _container_of(e) == entry["name"] for e in events)
+        of_container = _of_container(entry, is_looping)
+        if entry["name"] in unpulled:
+            of_container["restarts"] = None
+        found |= {f"{entry['name']} {key}": value for key, value in of_container.items()}
+    return found
+
+
+def _container_of(event):
+    return event["involvedObject"].get("fieldPath", "").partition("{")[2].removesuffix("}")
+
+
+def _describe(event):
+    shown = re.match(SHOWN_OF_MESSAGE.get(event["reason"], ""), event["message"])
+    message = shown[0] if shown else event["message"]
+    return normalize(f"{event['type']} {event['reason']} {_container_of(event)} {message}").strip()
+
+
+def _of_container(entry, is_looping):
+    """A container in a crash loop has the same outcome throughout the loop, unless it runs."""
+    state, last = _of_state(entry["state"]), _of_state(entry.get("lastState", {}))
+    restarts = min(entry["restartCount"], 1) if is_looping else entry["restartCount"]
+    if is_looping and state[0] == "terminated":
+        state, last = ["crash loop"], state
+    elif state[:2] in (["waiting", "CrashLoopBackOff"], ["waiting", "RunContainerError"]):
+        state = ["crash loop"]
+    elif state[0] == "terminated":
+        last = []  # Kubernetes removes the earlier instances of such a container at some time
+    found = {"state": state, "last state": last, "restarts": restarts}
+    found |= {key: entry.get(key) for key in ("ready", "started", "image", "user", "resources", "allocatedResources")}
+    found["mounts"] = normalize(str(entry.get("volumeMounts")))
+    return found
+
+
+def _of_state(state):
+    for name, details in state.items():
+        is_from_container = details.get("reason") in ("Completed", "Error")
+        message = normalize(details.get("message", "")) if is_from_container else ""
+        return [name, details.get("reason"), details.get("exitCode"), message]
+    return []
+
+
+def of_log(text):
+    """The lines of a container's log, or of the kubelet's response in its place."""
+    if text.startswith("failed to try resolving symlinks"):  # a container that could not start has no file
+        return []
+    lines = [line for line in normalize(text).splitlines() if not INTERNAL_ANNOTATION.search(line)]
+    # Kubernetes lists the options in random order.
+    return sorted(" ".join(sorted(line.split())) if "resolv.conf:options" in line else line for line in lines)
+
+
+def is_busy(found):
+    """Whether the kubelet has yet to see the spec, or has neither started the pod nor reported why it does not."""
+    if not found.get("is current") and found.get("phase") not in ("Succeeded", "Failed"):
+        return True
+    return not any(key.startswith(("event Warning", "event Normal Started")) for key in found)
+
+
+def differences(ours, reference):
+    """A line for each difference between two outcomes."""
+    lines = []
+    for key in sorted(ours.keys() | reference.keys()):
+        own, expected = ours.get(key), reference.get(key)
+        if own == expected or _is_unknown(key, reference):
+            continue
+        if key.endswith("log") and own is not None and expected is not None:
+            lines += [f"{key}: only knarr: {line}" for line in own if line not in expected][:LINES_MAX]
+            lines += [f"{key}: only Kubernetes: {line}" for line in expected if line not in own][:LINES_MAX]
+        else:
+            lines.append(f"{key}: knarr {own!s:.200}, Kubernetes {expected!s:.200}")
+    return lines
+
+
+def _is_unknown(key, reference):
+    """Whether Kubernetes has dropped the event, or removed the log, that ``key`` names."""
+    if key.startswith("event"):
+        return key not in reference and reference.get(f"drops {key.split()[1]}")
+    if key.endswith("previous log"):
+        return REMOVED_LOG.match("".join(reference.get(key, [])))
+    return key.startswith("drops")
