@@ -13,6 +13,8 @@ pytest loads this module in every run, so it loads the test kit only when a fixt
 from __future__ import annotations
 
 import os
+import sys
+from importlib.machinery import ModuleSpec, PathFinder
 from typing import TYPE_CHECKING
 
 import pytest
@@ -20,7 +22,7 @@ import pytest
 import knarr as api
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Generator, Iterator, Sequence
     from typing import Any
 
 __all__ = [
@@ -42,6 +44,20 @@ _SHARED = pytest.StashKey[dict[str, "Any"]]()
 _OWN_HINT = pytest.StashKey[str]()
 """How to reach the cluster of ``knarr_cluster``. One with machines is never kept: no command would remove it."""
 _IS_OWN_KEPT = pytest.StashKey[bool]()
+
+
+class _PlainImports:
+    """Imports knarr's modules from their bytecode.
+
+    pytest rewrites the assertions in every module of a plugin's distribution. It would compile each of knarr's modules
+    again for that, which takes seconds in a new environment, and in every run if the environment is read-only.
+    """
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, path) if name.startswith("knarr.") else None
+
+
+sys.meta_path.insert(0, _PlainImports())  # before pytest's hook, and before a conftest.py imports anything
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -1,9 +1,11 @@
 """The parts of the test kit that need no cluster: readiness, shared images, the environment and the plugin's cost."""
 
 import errno
+import importlib
 import os
 import subprocess
 import sys
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -165,3 +167,7 @@ def test_a_path_that_the_working_directory_lacks_is_in_the_project(
         (str(tmp_path),),
         (f"--file={tmp_path}/ci/Testfile", str(tmp_path)),
     ]
+
+
+def test_pytest_does_not_compile_knarr_again() -> None:
+    assert isinstance(importlib.import_module("knarr.control.client").__loader__, SourceFileLoader)
