@@ -1,5 +1,6 @@
 """The setup for all tests, however they are started."""
 
+import functools
 import gc
 import os
 import signal
@@ -12,7 +13,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets tests import ``support`` or ``chaos``
 
-from support import event_loops, isolation, parts, programs
+from support import event_loops, isolation, parts, programs, scheduling
 
 TESTS = Path(__file__).parent
 
@@ -28,20 +29,54 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """``make test`` does not even import a file in which it cannot have a test, since each worker would."""
-    if config.getoption("part") == "quick" and collection_path.match("test_*.py"):
-        markers = {"quick"} if b"mark.quick" in collection_path.read_bytes() else set()
-        if parts.part_of(collection_path.relative_to(TESTS), markers) != "quick":
-            return True
+    """A part does not even import a file in which it cannot have a test, since each worker would."""
+    part = config.getoption("part")
+    if part and collection_path.match("test_*.py") and not _may_have(part, collection_path):
+        return True
     return None
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    def part_of(item: pytest.Item) -> str:
-        return parts.part_of(item.path.relative_to(TESTS), {marker.name for marker in item.iter_markers()})
+@functools.cache
+def _may_have(part: str, file: Path) -> bool:
+    return parts.may_have(part, file.relative_to(TESTS), file.read_text())
 
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.option.loadscopereorder = False  # xdist would start with the groups that have most tests, not the longest
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if part := config.getoption("part"):
-        items[:] = [item for item in items if part_of(item) == part]
+        items[:] = [item for item in items if _part_of(item) == part]
+    if hasattr(config, "workerinput"):
+        _schedule(items)
+
+
+def _part_of(item: pytest.Item) -> str:
+    part = parts.part_of(item.path.relative_to(TESTS), {marker.name for marker in item.iter_markers()})
+    if not _may_have(part, item.path):
+        raise pytest.UsageError(f"no target would run {item.nodeid}: put its marker in its own file")
+    return part
+
+
+def _schedule(items: list[pytest.Item]) -> None:
+    """Start long tests first, and give those with a common fixture to one worker, or each worker would set it up."""
+    ranks = {path: scheduling.rank(path.relative_to(TESTS)) for path in {item.path for item in items}}
+    items.sort(key=lambda item: ranks[item.path])
+    for item in items:
+        if item.get_closest_marker("xdist_group") is None and (group := _fixture_group(item)):
+            item.add_marker(pytest.mark.xdist_group(group))
+
+
+def _fixture_group(item: pytest.Item) -> str:
+    """A name for the instances of module-scoped fixtures that a test uses; empty if it uses none."""
+    definitions = item._fixtureinfo.name2fixturedefs
+    shared = [name for name, overrides in definitions.items() if overrides[-1].scope == "module"]
+    if not shared:
+        return ""
+    indices = item.callspec.indices if hasattr(item, "callspec") else {}
+    variants = [f"{name}{indices[name]}" for name in sorted(shared) if name in indices]
+    return "-".join([*item.path.relative_to(TESTS).with_suffix("").parts, *variants])
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -16,6 +16,10 @@ sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
 
 from support import skips
 
+from knarr.installation.aliases import PACKAGES
+
+PROJECT = Path(__file__).parents[1]
+
 # Four workers on two CPUs, since the tests often wait. Tests of whole clusters run last, one file per worker.
 PHASES = (
     ("--dist=loadgroup", "-m", "not serial and not long", "tests"),
@@ -48,6 +52,7 @@ class Results:
 
 def main(part: str, *flags: str) -> int:
     """Run both phases, unless the first is interrupted. ``flags`` are for pytest."""
+    compile_packages()
     results, codes = Results(), []
     for phase in PHASES:
         with tempfile.TemporaryDirectory() as directory:
@@ -61,6 +66,12 @@ def main(part: str, *flags: str) -> int:
     print(f"\n{OTHERS[part]} run the other tests.")
     codes.append(summarize(results, is_ci=os.environ.get("CI", "") not in ("", "false", "0")))
     return int(any(codes))
+
+
+def compile_packages() -> None:
+    """Write the bytecode once. Workers would all compile the same modules, and a test's user cannot save the result."""
+    directories = [PROJECT / name for name in ("knarr", *PACKAGES)]
+    subprocess.run([sys.executable, "-m", "compileall", "-q", "-j0", *directories], check=False)
 
 
 def summarize(results: Results, is_ci: bool) -> int:

@@ -13,3 +13,10 @@ def part_of(path: PurePath, markers: Set[str]) -> str:
     if markers & {"slow", "needs"}:
         return "rest"
     return "quick" if path.parts[0] == "unit" or "quick" in markers else "rest"
+
+
+def may_have(part: str, path: PurePath, source: str) -> bool:
+    """Whether a test file can have a test of this part, judging by the markers that its text names."""
+    if path.parts[0] == "unit":
+        return part == "quick" or "mark.slow" in source or "mark.needs" in source
+    return part == "rest" or "mark.quick" in source
