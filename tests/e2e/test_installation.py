@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.rootless_host import PROJECT, Computer
+from support.rootless_host import PROJECT, USER, Computer
 from versions.__main__ import NO_SOURCE
 from versions.downloads import WHEELS, python_of
 
@@ -90,6 +90,9 @@ def tool(directory: Path, wheel: Path):
         if not programs.exists():
             flags = (f"--python={python_of(name).resolve()}", *OFFLINE)
             uv(directory, "tool", "install", *flags, wheel, UV_TOOL_DIR=str(tools), UV_TOOL_BIN_DIR=str(programs))
+            # uv compiles nothing. A user owns their tools, or else every process would compile its modules again.
+            for parent, _, _ in os.walk(tools):
+                os.chown(parent, USER, USER)
         return programs
 
     return install

@@ -1,5 +1,6 @@
 """Checkouts of released versions, for tests of upgrades. They come from the project's git history."""
 
+import fcntl
 import shutil
 import subprocess
 import sys
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 PROJECT = Path(__file__).parents[2]
+CACHE = PROJECT / ".cache/releases"
 WITH_ENGINE, BEFORE_ENGINE = "192c479b", "0d933ba"
 WITH_SNAPSHOTS = "ed8828ca"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
@@ -15,19 +17,41 @@ PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "
 
 def unpack(commit: str, directory: Path) -> Path:
     """Write the packages of a commit and their generated code to ``directory``, for use as PYTHONPATH."""
-    archive = subprocess.run(["git", "-C", PROJECT, "archive", commit, *PACKAGES], capture_output=True)
-    if archive.returncode:
+    shutil.copytree(_build_once(commit), directory, symlinks=True, dirs_exist_ok=True)
+    if not (directory / "knarr/installation/aliases.py").exists():
+        give_todays_names(directory)
+    return directory
+
+
+def _build_once(commit: str) -> Path:
+    """The commit in ``.cache``, with its bytecode, which a test's unprivileged user could not save."""
+    resolved = subprocess.run(["git", "-C", PROJECT, "rev-parse", "--verify", "-q", commit], capture_output=True)
+    if resolved.returncode:
         pytest.skip(f"needs the commit {commit}: run the tests in a complete clone")
+    tree = CACHE / resolved.stdout.decode().strip()
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with tree.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not tree.exists():
+            partial = tree.with_suffix(".new")
+            shutil.rmtree(partial, ignore_errors=True)
+            partial.mkdir()
+            _build(commit, partial)
+            subprocess.run([sys.executable, "-m", "compileall", "-q", partial], check=True)
+            partial.rename(tree)
+    return tree
+
+
+def _build(commit: str, directory: Path) -> None:
+    archive = subprocess.run(["git", "-C", PROJECT, "archive", commit, *PACKAGES], capture_output=True, check=True)
     directory.chmod(0o755)
     subprocess.run(["tar", "-xC", directory], input=archive.stdout, check=True)
     if (directory / "knarr/installation/aliases.py").exists():
         for name in PACKAGES[1:]:
             (directory / "knarr" / name).symlink_to(f"../{name}")
         subprocess.run([sys.executable, "-m", "knarr.protos.generate"], check=True, cwd=directory)
-        return directory
-    subprocess.run([sys.executable, directory / "protos/generate.py"], check=True, cwd=directory)
-    give_todays_names(directory)
-    return directory
+    else:
+        subprocess.run([sys.executable, directory / "protos/generate.py"], check=True, cwd=directory)
 
 
 def give_todays_names(directory: Path) -> None:

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from versions.downloads import CONDA_PREFIX
+
 SUITE = "forky"
 """The Debian release whose packages have the Pythons that this machine lacks."""
 CONDA = "conda-"
@@ -59,7 +61,9 @@ def command_in(root: Path, shared: Path) -> tuple[str, ...]:
 
 
 def _conda_python(version: str, prefix: Path) -> Path:
-    """Install conda-forge's Python in ``prefix``. Raises Missing."""
+    """conda-forge's Python: the one of ``make judges``, or else a new one in ``prefix``. Raises Missing."""
+    if (installed := CONDA_PREFIX / f"bin/python{version}").exists():
+        return installed
     if not shutil.which("micromamba"):
         raise Missing("micromamba is not installed")
     command = ["micromamba", "create", "-qy", "-p", str(prefix), "-c", "conda-forge", f"python={version}"]

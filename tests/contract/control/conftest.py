@@ -120,7 +120,7 @@ def ctl(addresses: tuple[str, str], workdir: Path) -> Kubectl:
     """Run ctl against the same server."""
 
     def run(*arguments: str, stdin: str | None = None, code: int = 0) -> subprocess.CompletedProcess[str]:
-        result = preloaded.run(["ctl", "--state-dir", str(workdir), "--server", addresses[1], *arguments], stdin)
+        result = preloaded.run(["knarr.ctl", "--state-dir", str(workdir), "--server", addresses[1], *arguments], stdin)
         assert result.returncode == code, f"ctl {' '.join(arguments)}: {result.stdout}{result.stderr}"
         return result
 

@@ -60,7 +60,7 @@ def behind(rest_url: str, workdir: Path) -> Iterator[Ctl]:
             "current-context": "c",
         }
         (workdir / "gateway.json").write_text(json.dumps(config))
-        return preloaded.run(["ctl", f"--config={workdir}/gateway.json", *words])
+        return preloaded.run(["knarr.ctl", f"--config={workdir}/gateway.json", *words])
 
     with subprocess.Popen(["nginx", "-p", f"{workdir}/", "-c", "nginx.conf"]) as nginx:
         try:

@@ -58,7 +58,7 @@ def over_http(rest_url: str, workdir: Path) -> Kubectl:
     config.write_text(json.dumps({"clusters": clusters, "contexts": [context], "current-context": "c"}))
 
     def run(*arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
-        return preloaded.run(["ctl", f"--config={config}", *arguments], stdin)
+        return preloaded.run(["knarr.ctl", f"--config={config}", *arguments], stdin)
 
     return run
 

@@ -133,6 +133,8 @@ class Runtime:
         options = [
             ("grpc.default_authority", "localhost"),
             ("grpc.use_local_subchannel_pool", 1),
+            ("grpc.initial_reconnect_backoff_ms", 100),  # by default a start is noticed after 1, 2.6 or 5.2 s
+            ("grpc.max_reconnect_backoff_ms", 100),
             ("grpc.max_receive_message_length", 16 << 20),
         ]
         self.channel = grpc.insecure_channel(self.listen, options=options)

@@ -8,7 +8,7 @@ from support import releases
 
 from knarr.protos.cri import runtime_pb2 as cri
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
 IDS = [{"host_id": 1 << 20, "length": 65536}]
 USERS = {"mode": cri.POD, "uids": IDS, "gids": IDS}

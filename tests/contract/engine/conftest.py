@@ -77,7 +77,7 @@ class Node:
 
     def ctl(self, *words: str) -> str:
         """Run ``ctl words...``, assert that it succeeds, and return its output."""
-        command = ["ctl", "--runtime-endpoint", self.endpoint, "--state-dir", str(self.state_dir), *words]
+        command = ["knarr.ctl", "--runtime-endpoint", self.endpoint, "--state-dir", str(self.state_dir), *words]
         result = preloaded.run(command, timeout=120 * TIMEOUT_FACTOR)
         assert result.returncode == 0, result.stderr
         return result.stdout

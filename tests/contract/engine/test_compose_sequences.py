@@ -48,7 +48,7 @@ def programs(isolated_node):
     host = f"unix://{DOCKERD}" if DOCKERD else node.host
 
     def ours(words, directory):
-        ctl = ["ctl", f"--runtime-endpoint={node.endpoint}", f"--state-dir={node.state_dir}"]
+        ctl = ["knarr.ctl", f"--runtime-endpoint={node.endpoint}", f"--state-dir={node.state_dir}"]
         return preloaded.run([*ctl, "compose", *words], cwd=directory, timeout=TIMEOUT_S)
 
     def reference(words, directory):

@@ -34,8 +34,9 @@ def wait_for_port(address: str, process: "Program | subprocess.Popen[bytes]") ->
     server, and would then never reconnect.
     """
     deadline = time.monotonic() + DEADLINE_S
+    delays = [(f"grpc.{kind}_reconnect_backoff_ms", 100) for kind in ("initial", "max")]  # by default a second
     while True:
-        with grpc.insecure_channel(address, [("grpc.use_local_subchannel_pool", 1)]) as channel:
+        with grpc.insecure_channel(address, [("grpc.use_local_subchannel_pool", 1), *delays]) as channel:
             try:
                 return grpc.channel_ready_future(channel).result(timeout=1)
             except grpc.FutureTimeoutError:

@@ -23,7 +23,7 @@ from knarr.rpc.serving import TLS
 def startup_error(directory: Path, *flags: str) -> str:
     """Run with flags that cannot work, and return the one-line error."""
     own = ["--data-dir", str(directory / "d"), "--listen-peer-urls", "http://127.0.0.1:0", "--log-level", "error"]
-    result = preloaded.run(["raftstore", *own, *flags])
+    result = preloaded.run(["knarr.raftstore", *own, *flags])
     assert result.returncode == 1
     lines = [line for line in result.stderr.splitlines() if line.startswith("error: ")]
     assert "Traceback" not in result.stderr

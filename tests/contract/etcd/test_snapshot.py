@@ -17,7 +17,7 @@ from knarr.raftstore.errors import StorageError
 
 
 def ctl(*words: str) -> subprocess.CompletedProcess[str]:
-    return preloaded.run(["ctl", *words])
+    return preloaded.run(["knarr.ctl", *words])
 
 
 async def fill(url: str) -> int:

@@ -46,7 +46,7 @@ class Cluster(lab.Cluster):
         if not self.preloads:
             return super().run(*words, stdin=stdin, timeout_s=timeout_s)
         environment = environment_for(self.state_dir) | {"KNARR_WARM": "no"}  # it would load the modules once more
-        return preloaded.run(["ctl", *words], stdin, environment, timeout=timeout_s)
+        return preloaded.run(["knarr.ctl", *words], stdin, environment, timeout=timeout_s)
 
     def pid(self, component: str) -> int:
         """The process that runs as ``component``."""

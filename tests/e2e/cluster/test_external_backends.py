@@ -127,7 +127,7 @@ class OnEngines(Cluster):
     def run(self, *words: str, stdin: str | None = None, timeout_s: float = 300, machine: str = "") -> Any:
         """Fork a process that has imported ``ctl``."""
         environment = {**os.environ, "KNARR_STATE_DIR": str(self.state_dir), KUBECONFIG_VARIABLE: "no"}
-        return preloaded.run(["ctl", *words], stdin, environment, timeout=timeout_s)
+        return preloaded.run(["knarr.ctl", *words], stdin, environment, timeout=timeout_s)
 
 
 class Containerd:

@@ -62,8 +62,10 @@ class Node:
 
     def wait_ready(self) -> None:
         """Wait until the runtime accepts connections."""
-        channel = grpc.insecure_channel(self.endpoint, options=[("grpc.default_authority", "localhost")])
-        grpc.channel_ready_future(channel).result(timeout=30)
+        # By default the delay between attempts grows, so a slow start would be noticed late or not at all.
+        delays = [(f"grpc.{kind}_reconnect_backoff_ms", 100) for kind in ("initial", "max")]
+        channel = grpc.insecure_channel(self.endpoint, options=[("grpc.default_authority", "localhost"), *delays])
+        grpc.channel_ready_future(channel).result(timeout=90)
         channel.close()
 
     @property
@@ -74,7 +76,7 @@ class Node:
     def run(self, *words: str, input: str | None = None) -> Done:
         """Run ``ctl`` and return the result, whether or not it succeeds."""
         if input is not None or words[1] in IN_ITS_OWN_PROCESS:
-            return preloaded.run(["ctl", *self.flags, *words], input)
+            return preloaded.run(["knarr.ctl", *self.flags, *words], input)
         out, err = io.StringIO(), io.StringIO()
         with redirect_stdout(out), redirect_stderr(err):
             try:

@@ -98,7 +98,7 @@ def ctl(endpoint: str) -> Callable[..., subprocess.CompletedProcess[str]]:
 
     def run(*args: str, code: int | None = 0, input: str = "") -> subprocess.CompletedProcess[str]:
         if args[0] in STREAMS:
-            result = preloaded.run(["ctl", "--runtime-endpoint", endpoint, "cri", *args], input)
+            result = preloaded.run(["knarr.ctl", "--runtime-endpoint", endpoint, "cri", *args], input)
         else:
             result = in_process(endpoint, *args)
         assert code is None or result.returncode == code, f"ctl cri {' '.join(args)}: {result.stdout}{result.stderr}"
