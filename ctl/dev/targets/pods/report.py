@@ -63,6 +63,11 @@ class PodService(ServiceStatus):
         """Whether it has failed, or has not yet shown that the failure of its predecessor is over."""
         return self.state is State.FAILED or (self.follows_failure and not self.is_settled)
 
+    def unsettle(self) -> None:
+        """Its pods must prove themselves again."""
+        super().unsettle()
+        self.running_since = None
+
     def hold(self, reason: str, now: float) -> None:
         """Record why it is on hold, or with an empty reason, that it no longer is."""
         if not reason and not self.is_on_hold:
@@ -95,7 +100,6 @@ class Reporter:
             service = self._services[workload.revision] = known.get(workload.revision, new)
             if workload.replicas > service.desired.replicas:
                 service.unsettle()
-                service.running_since = None
             service.desired = workload
             service.images = [slot.service for slot in workload.slots]
         self._one_shots = one_shots
@@ -133,7 +137,7 @@ class Reporter:
         ready = [service for service in services if service.is_settled]
         ready_pods = [pod for service in ready for pod in self._pods.of_revision(service.desired.revision)]
         is_failing = any(service.state is State.FAILED for service in services)
-        starting = (service for service in services if service.state is State.STARTING and service.key.kind != "Job")
+        starting = (service for service in services if service.state is State.STARTING and not service.desired.is_task)
         is_settled = all(service.is_on_hold and (is_outdated or is_failing) for service in starting)
         return Health(ready_pods, bool(ready), is_failing, is_outdated, is_settled)
 
@@ -143,7 +147,6 @@ class Reporter:
         state = self._judge(service, pods)
         if state is State.STARTING:
             service.unsettle()
-            service.running_since = None
             return self._diagnose(service, pods)
         if state is State.COMPLETED:
             service.settle(state)

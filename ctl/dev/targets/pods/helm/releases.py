@@ -135,9 +135,8 @@ class Releases:
             previews = [item for item in defined if chart_of(item) == str(number)]
             others = {key_of(item) for item in defined if chart_of(item) != str(number)}
             unselected = {*map(key_of, previews)} - selected
-            new = _State(
-                Request(release, str(number), previews, unselected, others, self._prepare), hash_sources(release)
-            )
+            request = Request(release, str(number), previews, unselected, others, self._prepare)
+            new = _State(request, hash_sources(release))
             state = next((old for old in self._states if self._is_unchanged(old, new)), new)
             state.request = replace(state.request, others=others)
             states.append(state)
@@ -211,11 +210,8 @@ class Releases:
     def _is_unchanged(self, old: _State, new: _State) -> bool:
         """Whether a deployed release is complete, and the same as one of the new plan."""
         before, after = old.request, new.request
-        if not old.deployed or (old.sources, before.number, before.skipped) != (
-            new.sources,
-            after.number,
-            after.skipped,
-        ):
+        is_same_selection = (before.number, before.skipped) == (after.number, after.skipped)
+        if not old.deployed or old.sources != new.sources or not is_same_selection:
             return False
 
         def render() -> list[Document]:

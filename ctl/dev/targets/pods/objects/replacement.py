@@ -9,18 +9,10 @@ from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.documents import Document
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import errors
-from knarr.ctl.dev.project.documents import (
-    Key,
-    key_of,
-)
+from knarr.ctl.dev.project.documents import Key, key_of
 from knarr.ctl.dev.targets.pods.objects.large_objects import last_applied, patch_between
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
-from knarr.ctl.dev.targets.pods.objects.rules import (
-    allocations_of,
-    is_recreated,
-    key_of_object,
-    require_no_data,
-)
+from knarr.ctl.dev.targets.pods.objects.rules import allocations_of, is_recreated, key_of_object, require_no_data
 from knarr.ctl.projects.progress import report_progress
 
 _IMMUTABLE = re.compile("immutable|may not change")
