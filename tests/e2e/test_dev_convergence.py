@@ -1,4 +1,4 @@
-"""What ``ctl dev`` does to the objects of a real API server when files change, and when a directory is moved."""
+"""What ``ctl dev`` does to objects and containers when files change, and when a directory is moved."""
 
 import asyncio
 import json
@@ -9,6 +9,9 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from e2e import test_dev
+from support import dev_projects
+from support.dev_sequences import Session
 from support.reservations import free_port
 from support.waiting import until_async
 
@@ -30,6 +33,7 @@ from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secret, Service
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("dev-convergence")]
+host = test_dev.host
 
 NAMES, NODE_PORTS = "abc", [30411, 30412, 30413]
 STORAGE = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
@@ -164,6 +168,48 @@ async def test_any_edits_end_like_a_fresh_deployment(project, seed):
     await project.deploy(*documents)
     assert edited == await project.state()
     assert len(edited) == len(documents)
+
+
+SEQUENCES = [
+    pytest.param("skaffold", 0, ("part", "own file"), id="short"),
+    *(
+        pytest.param(name, seed, dev_projects.EDITS, id=f"{name}{seed}", marks=pytest.mark.long)
+        for name in dev_projects.FORMATS
+        for seed in (1, 2)
+    ),
+]
+
+
+@pytest.mark.root
+@pytest.mark.needs("newuidmap", "helm")
+@pytest.mark.parametrize(("name", "seed", "edits"), SEQUENCES)
+def test_whenever_it_says_ready_it_equals_a_fresh_deployment(host, name, seed, edits):
+    rng, application = random.Random(f"{name}{seed}"), dev_projects.Application(name)
+    directory = test_dev.Directory(host, host.home / f"{name}{seed}")
+    directory.save("README", "")
+    directory.sh("ctl up && (ctl image inspect tools || ctl image from-host python3 cat rm rmdir --tag tools)")
+    with Session(directory, application) as session:
+        session.start()
+        session.wait_until_ready()
+        for edit in rng.sample(edits, len(edits)):
+            if edit == "restart":  # with an edit that no loop has seen
+                application.edit(rng.choice(["page", "part", "version", "extra"]), rng)
+                session.start()
+            else:
+                application.edit(edit, rng)
+                session.save()
+            session.wait_until_ready()
+            for service in ("api", "worker"):
+                assert session.contents(service).items() >= application.expected(service).items(), edit
+        edited = session.state()
+        session.start_afresh()
+        session.wait_until_ready()
+        assert edited == session.state()
+    session.take_down()
+    assert session.log.count("Helm release other upgraded") == (name == "skaffold" and "restart" in edits)
+    if name not in ("compose", "engine"):
+        for key in ("Note", "sample"), ("CronJob", "nightly"), ("Deployment", "api"):
+            assert [files["own"] for files in edited[key][1]] == [application.own]
 
 
 async def test_an_invalid_edit_does_not_delete_the_object(project):
