@@ -190,6 +190,11 @@ def test_a_pod_has_its_user_and_reads_its_volumes(many: User, one: User) -> None
     assert one.output("user", program, securityContext=context) == "1000 3000"
 
 
+def test_a_pods_token_is_in_memory(one: User) -> None:
+    program = "print(*(line.split()[2] for line in open('/proc/mounts') if '/serviceaccount ' in line))"
+    assert one.output("token", program) == "tmpfs"
+
+
 CHANGES_OF_USER = """
 import ctypes, os, signal, subprocess, sys, threading
 

@@ -142,7 +142,7 @@ class Comparison:
             now = time.monotonic()
             if current != last:
                 last, changed = current, now
-            has_reacted = before is None or _effect(reference) != _effect(before[1])
+            has_reacted = before is None or _has_changed(before[1], reference)
             if is_deleted:
                 has_reacted = reference["phase"] in ("Succeeded", "Failed")
             is_busy = outcome.is_busy(reference) or ((is_deleted or needs_effect) and not has_reacted)
@@ -239,8 +239,11 @@ def describe(found):
     return "\n".join(f"{name}: {line}" for name, lines in found.items() for line in lines)
 
 
-def _effect(found):
-    return {key: value for key, value in found.items() if not key.startswith(("is current", "drops"))}
+def _has_changed(before, after):
+    """Whether a step has had an effect. An outcome has logs only while the two statuses are equal."""
+    ignored = {key for key in before.keys() ^ after.keys() if key.endswith("log")}
+    ignored |= {"is current", "drops Normal", "drops Warning"}
+    return any(before.get(key) != after.get(key) for key in (before.keys() | after.keys()) - ignored)
 
 
 def _create_host_files(directory):

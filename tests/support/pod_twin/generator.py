@@ -52,6 +52,8 @@ class _Generator:
         self.volumes, self.containers = [], []
         self.objects = [self.config_map(name, "1"), self.secret(name, "1")]
         self.needs_late_objects = False
+        self.is_alone = True
+        """Whether no other container runs while the next one starts. Only then may it change a volume."""
         self.has_host_network = self.maybe(0.05)
 
     def maybe(self, probability):
@@ -70,7 +72,9 @@ class _Generator:
     def case(self):
         self.volumes = self.some(self.volume, 4)
         init = self.some(self.init_container, 2) if self.maybe(0.4) else []
-        regular = [self.regular_container(name) for name in ("web", "app")[: self.pick(1, 1, 2)]]
+        names = ("web", "app")[: self.pick(1, 1, 2)]
+        self.is_alone &= len(names) == 1
+        regular = [self.regular_container(name) for name in names]
         spec = {"initContainers": init, "containers": regular, "volumes": self.volumes, **self.pod_settings()}
         metadata = {"labels": {"app": "twin"}, "annotations": {"note": self.pick(*TEXTS), "generation": "1"}}
         steps = self.steps(spec)
@@ -190,14 +194,14 @@ class _Generator:
         for volume in self.random.sample(self.volumes, len(self.volumes)) * self.pick(1, 1, 1, 2):
             if self.maybe(0.2):
                 continue
-            outer = self.pick(*mounts) if mounts else {}
+            outer = self.pick(*mounts) if mounts and self.is_alone else {}
             rarely_works = outer.keys() & {"readOnly", "subPath"}
             parent = outer["mountPath"] if outer and self.maybe(0.05 if rarely_works else 0.3) else "/v"
             path = f"{parent.rstrip('/')}/{self.pick('', '', '', 'in/')}m{len(mounts)}{self.pick('', '', '', '/')}"
             mount = {"name": volume["name"], "mountPath": path, **self.optional(0.15, readOnly=[True])}
-            if self.maybe(0.2):
+            if self.is_alone and self.maybe(0.25):
                 mount["subPath"] = self.pick("a", "a", "missing", "missing/below", "c-dir", ".")
-            elif self.maybe(0.06):
+            elif self.is_alone and self.maybe(0.08):
                 mount["subPathExpr"] = self.pick("$(A)", "x/$(A)", "$(absent)")
             mounts.append(mount)
         return mounts
@@ -260,9 +264,10 @@ class _Generator:
 
     def init_container(self, index):
         if self.maybe(0.35):
-            return self.server(f"sidecar{index}") | {"restartPolicy": "Always"}
-        has_sidecar = any("restartPolicy" in spec or spec["name"].startswith("sidecar") for spec in self.containers)
-        writes = "exit-0" if has_sidecar else "write"
+            sidecar = self.server(f"sidecar{index}")
+            self.is_alone = False
+            return sidecar | {"restartPolicy": "Always"}
+        writes = "write" if self.is_alone else "exit-0"
         return self.container(f"init{index}", self.pick(*[writes, "exit-0"] * 3, "exit-1", "fail-once", "quiet"))
 
     def regular_container(self, name):
