@@ -49,9 +49,9 @@ class _StageResult:
 
     state: StageState
     layers: list[Descriptor]
+    """Lowest first, one per diff id of the config."""
     has_substitute_base: bool = False
     """Whether its base is for another platform because none was found for the requested one. The image admits that."""
-    """Lowest first, one per diff id of the config."""
 
     @property
     def chain(self) -> list[Digest]:
