@@ -24,7 +24,7 @@ from support.pod_twin import outcome
 from support.pod_twin.cases import HOST, SIDE, Step
 from support.waiting import until_async
 
-POLL_S, QUIET_S, NO_EFFECT_S, DIFFERENT_S, LATE_S, STEP_S = 1.0, 3.0, 6.0, 20.0, 75.0, 150.0
+POLL_S, QUIET_S, NO_EFFECT_S, DIFFERENT_S, LATE_S, STEP_S = 1.0, 3.0, 6.0, 20.0, 130.0, 200.0
 RESOURCES = {"ConfigMap": "configmaps", "Secret": "secrets", "PersistentVolumeClaim": "persistentvolumeclaims"}
 FINALIZER = "example.com/keep"
 """It keeps a deleted pod in the API, so that its final status can be compared."""

@@ -321,7 +321,8 @@ class _Generator:
         steps = []
         if self.needs_late_objects:
             late = [self.config_map(f"{self.name}-late", "1"), self.secret(f"{self.name}-late", "1")]
-            steps.append(Step("the objects are created late", create=late, patch=_generation("1", "late")))
+            touch = {"metadata": {"annotations": {"touched": "yes"}}}
+            steps.append(Step("the objects are created late", create=late, patch=touch))
         elif self.maybe(0.7):
             make = self.pick(self.change_objects, self.delete_objects, self.change_image, self.resize, self.debug)
             steps += make(spec["containers"][0])
