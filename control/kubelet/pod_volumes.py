@@ -60,7 +60,8 @@ class PodVolumes:
         async with self._lock:
             paths = self._subject.volume_paths
             volumes = used_volumes(pod, specs)
-            due = [volume for volume in volumes if volume.name not in paths or (update and _changes(pod, volume))]
+            stale = {volume.name for volume in volumes if update and (_changes(pod, volume) or _is_created(volume))}
+            due = [volume for volume in volumes if volume.name not in paths or volume.name in stale]
             failures = await self._set_up_all(pod, due) if due and not self._is_closed else {}
         for volume in volumes:
             if volume.name not in paths:
@@ -176,6 +177,12 @@ class PodVolumes:
 def _changes(pod: core.Pod, volume: core.Volume) -> bool:
     """Whether a volume needs updates. A storage driver may have to expand its volume, or to get new tokens."""
     return is_projected(volume) or volume.volumeSource.HasField("csi") or bool(claims.name_for(pod, volume))
+
+
+def _is_created(volume: core.Volume) -> bool:
+    """Whether a volume is a host path that is created if it is missing. The user may have deleted it since."""
+    source = volume.volumeSource
+    return source.HasField("hostPath") and source.hostPath.type in ("", "DirectoryOrCreate", "FileOrCreate")
 
 
 def _with_volumes(pod: core.Pod, volumes: Sequence[core.Volume]) -> core.Pod:

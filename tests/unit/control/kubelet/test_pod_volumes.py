@@ -88,6 +88,15 @@ async def test_an_empty_dir_keeps_the_mode_that_a_container_gave_it(node, pod):
     assert stat.S_IMODE((node.directory / "data").stat().st_mode) == 0o700
 
 
+async def test_a_deleted_host_directory_is_created_again_for_a_restart(node, pod, tmp_path):
+    web = pod(mounting(out="/out"), volumes=[{"name": "out", "hostPath": {"path": str(tmp_path / "out")}}])
+    volumes = node.start(web)
+    await volumes.mount(web)
+    (tmp_path / "out").rmdir()
+    await volumes.mount(web, web.spec.containers[0], update=True)
+    assert (tmp_path / "out").is_dir()
+
+
 async def test_nothing_is_set_up_again_after_the_pod_has_released_its_volumes(node, pod):
     web = pod(mounting(data="/data"), volumes=[{"name": "data", "emptyDir": {}}])
     volumes = node.start(web)
