@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from knarr.control.api import meta
 from knarr.control.api.pods import crash_loops
+from knarr.control.api.pods.waiting import start_failure
 from knarr.ctl.dev.targets.status import STABLE_S
 from knarr.protos.k8s.core_v1_pb2 import ContainerPort, ContainerStatus, Pod
 
@@ -55,14 +56,14 @@ def tcp_ports(pod: Pod) -> list[ContainerPort]:
 
 def has_completed(pod: Pod) -> bool:
     """Whether the pod's first container has exited with the code 0."""
-    states = (status.state for status in pod.status.containerStatuses[:1])
+    first = [container.name for container in pod.spec.containers[:1]]
+    states = (status.state for status in pod.status.containerStatuses if status.name in first)
     return any(state.HasField("terminated") and state.terminated.exitCode == 0 for state in states)
 
 
 def has_failed(pod: Pod) -> bool:
     """Whether one of its containers has exited with an error, or cannot start."""
     return pod.status.phase == "Failed" or any(
-        status.state.terminated.exitCode
-        or status.state.waiting.reason not in ("", "ContainerCreating", "PodInitializing")
+        status.state.terminated.exitCode or start_failure(status.state.waiting)
         for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     )
