@@ -142,6 +142,7 @@ def test_the_tutorial_does_what_it_shows(host: Host) -> None:
     blocks = re.findall(r"^```console\n(.*?)^```$", text, re.M | re.S)
     first, *steps = [part.splitlines() for block in blocks for part in re.split(r"^\$ ", block, flags=re.M)[1:]]
     directory = Directory(host, Path(Directory(host, PROJECT).sh(f"{first[0]} && pwd").strip()))
+    host.run("ctl", "down", check=False)  # an earlier test may have started the cluster
     with ExitStack() as first_terminal:
         for command, *shown in steps:
             if command.startswith("ctl dev"):

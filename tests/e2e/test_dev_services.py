@@ -152,6 +152,20 @@ def test_a_command_runs_in_a_service(app: Directory, dev: str, place: str) -> No
         assert terminal.process.wait(TIMEOUT_S) == 3
 
 
+@in_both_places
+def test_generated_files_come_back_and_a_reset_deletes_data(app: Directory, dev: str, place: str) -> None:
+    rule = {"path": "site", "action": "sync", "target": "/site"}
+    save_services(app, db=shell("true", build=".", volumes=["data:/data"], develop={"watch": [rule]}))
+    with app.running(f"{dev} --run-on {place}") as output:
+        output.expect("db is ready")
+    printed = app.sh(f"{dev} --exec db -- sh -c 'echo new >/site/lock; echo old >/data/row'")
+    assert "Copied to the host: site/lock" in printed and (app.path / "site/lock").read_text() == "new\n"
+    assert "add --yes" in app.sh(f"! {dev} --reset db </dev/null")
+    app.sh(f"{dev} --reset db --yes")
+    command = f"{dev} --exec db -- sh -c 'echo /data/*'"
+    until(lambda: app.sh(command, check=False) == "/data/*\n", "an empty volume", TIMEOUT_S)
+
+
 PROXY = """
 import http.server, socket, urllib.request
 address = socket.gethostbyname("back_end")

@@ -17,10 +17,11 @@ from pathlib import Path
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
 from knarr.ctl.dev import prompts
 from knarr.ctl.dev.first_run.answers import Choices, read_answers, write_answers
+from knarr.ctl.dev.plan.images import link_references
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
 from knarr.ctl.dev.project.choice import Selection, choose_files
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
-from knarr.ctl.dev.project.offers import NO_OWN_CODE, find_offers
+from knarr.ctl.dev.project.offers import NO_OWN_CODE, find_offers, offer_alternatives
 from knarr.ctl.dev.project.questions import (
     CHANGE_DIRECTORY,
     Choose,
@@ -100,18 +101,21 @@ class Interview:
         """Raises UnansweredError, and CtlError if there is no application. The real load reports all other errors."""
         directory, release = Path.cwd(), Release(NO_CLUSTER, self._namespace or "default")
         with _silently(), any_custom_kind():
-            choose_files(self.selection, directory, set())
+            choice = choose_files(self.selection, directory, set())
             try:
                 selection, choice = settle_files(self.selection, directory, release)
                 if project := load_compose_project(selection, directory, set()):
                     application = Application(project, [], is_converted=True)
                 else:
                     application = load_application(selection, directory, set(), release, self._namespace)
-                return find_offers(application, choice, self.selection, directory)
+                return find_offers(link_references(application), choice, self.selection, directory)
             except UnansweredError:
                 raise
-            except (CtlError, OSError, ValueError, LookupError):
-                return []
+            except (CtlError, OSError, ValueError, LookupError) as err:
+                # A chart may fail only for want of the cluster, and an error in a Compose file is the user's to fix.
+                if choice.is_compose or "helm" in str(err).lower().split():
+                    return []
+                return offer_alternatives(f"error: {err}\nThere is an error in", choice, self.selection, directory)
 
     def _ask(self, questions: Sequence[Question], is_offer: bool = False) -> bool:
         """Ask until an answer may change the other questions. Returns whether anything has changed."""

@@ -38,7 +38,7 @@ from knarr.ctl.projects.compose.build_order import base_images, bases_of, full_n
 from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX
 from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.model import Service, model_of
-from knarr.ctl.projects.compose.project import Project, may_be_one_shot
+from knarr.ctl.projects.compose.project import Project, replicas_of, restart_policy_of
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import warn
 
@@ -70,7 +70,9 @@ class Application:
     def possible_one_shots(self) -> set[str]:
         """The names of the workloads whose services may exit successfully, which Compose would not restart."""
         services = self.project.services if self.is_converted else {}
-        return {object_name(name) for name, service in services.items() if may_be_one_shot(service)}
+        single = {name: service for name, service in services.items() if replicas_of(service) == 1}
+        policies = {name: restart_policy_of(service)[0] for name, service in single.items()}
+        return {object_name(name) for name, policy in policies.items() if policy in ("", "no", "on-failure")}
 
     def service_of(self, container: Document) -> str | None:
         """The service that provides a container's image. Among several, the one of the same name is preferred."""

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.control.api.codec import DecodeError, from_json
+from knarr.control.api.kinds import KINDS, UnknownKind, by_kind
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import (
     CHART_FILE,
@@ -21,6 +22,7 @@ from knarr.ctl.dev.project.documents import CHART, add_metadata, key_of
 from knarr.ctl.dev.project.subcharts import DEPENDENCY_FILES, LOCK_FILES, local_subcharts, refresh_subcharts
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.rules import ALL_FILES
 
 CHART_FILES = (*DEPENDENCY_FILES, *LOCK_FILES, "values.yaml", "values.schema.json", ".helmignore")
@@ -52,6 +54,7 @@ def preview_objects(release: Release, number: str) -> Preview:
         text = Rendered(f"the CRDs of {release.chart}", "\n".join(map(json.dumps, definitions)))
         definitions = [manifest.known_fields() for manifest in read_manifests([text], validation="warn")]
     require_types(objects, release)
+    _warn_about_versions(objects, release)
     objects = in_namespace(objects, release.namespace)  # helm reports unknown kinds
     for document in objects:
         add_metadata(document, "annotations", CHART, number)
@@ -65,6 +68,16 @@ def require_types(documents: Sequence[Document], release: Release) -> None:
             from_json(document, unknown=[])
         except DecodeError as err:
             fail(f"error validating {key_of(document)} of the chart {release.chart}: {err}")
+
+
+def _warn_about_versions(documents: Sequence[Document], release: Release) -> None:
+    """For a version that Kubernetes has removed, helm only suggests installing CRDs."""
+    groups = {kind.group for kind in KINDS} | {"extensions"}
+    for document in (item for item in documents if item["apiVersion"].rpartition("/")[0] in groups):
+        try:
+            by_kind(document["apiVersion"], document["kind"])
+        except UnknownKind as err:
+            warn(f"{key_of(document)} of the chart {release.chart}: {err}")
 
 
 def sources_of(release: Release) -> list[Path]:

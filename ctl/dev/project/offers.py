@@ -86,10 +86,15 @@ def _overlays(project: Project) -> Iterator[Option]:
         if not isinstance(services, dict):
             continue
         own = "-f", relpath(path)
-        is_complete = all(isinstance(item, dict) and {"image", "build"} & {*item} for item in services.values())
-        forms = [option_for(*base, own), *([option_for(own)] if is_complete else [])]
-        is_part = {*services} < {*project.services}
-        yield from forms if is_part else reversed(forms)
+        overlay, alone = option_for(*base, own), option_for(own)
+        keys = {name: {*item} if isinstance(item, dict) else set() for name, item in services.items()}
+        is_complete = all({"image", "build"} & item for item in keys.values())
+        if not is_complete or not any("build" in item for item in keys.values()):
+            yield overlay
+            continue
+        # A file that extends another has no reason to repeat the images of services that it does not build.
+        repeats = any("build" not in keys[name] for name in keys.keys() & project.services.keys())
+        yield from (alone, overlay) if repeats or keys.keys() >= project.services.keys() else (overlay, alone)
 
 
 def _building_profiles(project: Project) -> list[Option]:
@@ -101,33 +106,41 @@ def _building_profiles(project: Project) -> list[Option]:
 # -- manifests, charts and Skaffold -----------------------------------------------------------------------------------
 
 
-def _for_objects(application: Application, choice: Choice, selection: Selection, directory: Path) -> Iterator[Question]:
+def _for_objects(application: Application, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
     project, images = application.project, images_of(application.documents)
+    if not images and not application.pipeline:
+        return offer_alternatives("There is no workload in", choice, selection, directory)
     unbuilt = [image for image in images if image not in application.services_by_image and not is_public(image)]
-    has_builds = bool(application.services_by_image)
-    if has_builds and (not unbuilt or application.pipeline):
-        return
+    has_builds = bool(application.services_by_image or application.references)
+    if has_builds and (not unbuilt or application.pipeline or selection.images):
+        return []
     used = {_dockerfile_of(project, name) for name in project.services}
     dockerfiles = [path for path in find_dockerfiles(directory) if path not in used]
     if not dockerfiles:
-        return
-    if has_builds and not selection.images:
-        yield from _match_images(unbuilt, dockerfiles, _guessed_flags(application, directory), directory)
-    elif application.pipeline:
+        return []
+    if has_builds:
+        return [*_match_images(unbuilt, dockerfiles, _guessed_flags(application, directory), directory)]
+    if application.pipeline:
         profiles = [name for name, is_active in application.pipeline.config.profiles.items() if not is_active]
         options = [option_for(("--profile", name)) for name in profiles]
-        options += [] if selection.files else _other_applications(directory, [*map(relpath, choice.files)])
-        yield _offer_own_code(options) if options else Question(NO_OWN_CODE, "")
-    elif not has_builds:
+    elif len(unbuilt) > 1 and len(dockerfiles) > 1:
+        return [Question(NO_OWN_CODE, ""), *_match_images(unbuilt, dockerfiles, [], directory)]
+    else:
         flags = [image_flag(image, path, directory) for image in unbuilt or images for path in dockerfiles]
         options = [*map(option_for, flags)]
-        options += [] if selection.files else _other_applications(directory, [*map(relpath, choice.files)])
-        if len(unbuilt) > 1 and len(dockerfiles) > 1:
-            yield Question(f"{NO_OWN_CODE} To run it, specify --image NAME=DOCKERFILE for each of your images.", "")
-        elif options:
-            yield _offer_own_code(options)
-    if len(unbuilt) > 1 and len(dockerfiles) > 1 and not has_builds and not application.pipeline:
-        yield from _match_images(unbuilt, dockerfiles, [], directory)
+    if not selection.files:
+        options += _other_applications(directory, [*map(relpath, choice.files)])
+    return [_offer_own_code(options) if options else Question(NO_OWN_CODE, "")]
+
+
+def offer_alternatives(fault: str, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
+    """Offer the other candidates, if the files that ``ctl dev`` has chosen by itself have a ``fault``."""
+    chosen = [*map(relpath, choice.files)]
+    candidates = [] if selection.files else find_candidates(directory)
+    options = [item.option for item in candidates if not item.doubt and {*item.files}.isdisjoint(chosen)]
+    names = ", ".join(chosen)
+    prompt = f"{fault} {names}. What should run?"
+    return [Choose("", prompt, options[:OPTIONS_MAX], f"{names} anyway")] if options else []
 
 
 def _match_images(

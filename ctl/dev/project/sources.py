@@ -53,6 +53,7 @@ def find_charts(directory: Path) -> list[str]:
         charts += [parent] if is_chart(parent) else sorted(file.parent for file in parent.glob(f"*/{CHART_FILE}"))
     names = [str(chart.relative_to(directory)) for chart in charts]
     if len(names) > 1:
+        names.sort(key=lambda name: Path(name).name != directory.name)  # the first is the default answer
         options = [option_for(("-f", name)) for name in names]
         options.append(option_for(*(("-f", name) for name in names), note="all of them"))
         require_choice("which Helm chart is the application? Choose one:", options, "Which Helm chart should run?")

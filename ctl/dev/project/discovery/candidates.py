@@ -38,7 +38,7 @@ _DEPLOYMENT = re.compile(
 _DEVELOPMENT = re.compile(r"dev|develop|development|local|localdev|minikube")
 _OTHER_PURPOSE = re.compile(
     r"prod|production|prd|live|stag(e|ing)|qa|uat|release|ci|e2e|.*tests?|testing|docs?|examples?|samples?|contrib"
-    "|bench(marks?)?|monitoring|logging|aws|eks|gcp|gke|azure|aks|openshift|swarm"
+    "|preview|bench(marks?)?|monitoring|logging|aws|eks|gcp|gke|azure|aks|openshift|swarm"
 )
 
 

@@ -25,6 +25,7 @@ _VARIANTS = ("", "dev", "development", "local", "prod", "production")
 _PUBLIC = re.compile(
     r"postgres(ql)?|mysql|mariadb|mongo(db)?|redis|valkey|memcached|rabbitmq|nats|kafka|zookeeper|elasticsearch|minio"
     "|nginx|traefik|haproxy|envoy|busybox|alpine|curl|kubectl|prometheus|grafana|adminer|mailhog|mailpit"
+    "|phpmyadmin|pgadmin4|mongo-express|keycloak|caddy|flower|localstack"
 )
 """Images that applications commonly run beside their own."""
 

@@ -95,6 +95,20 @@ def builds(selection):
             ["web"],
         ),
         (
+            {"issuer.yaml": "{apiVersion: v1, kind: Secret, metadata: {name: a}}", "ops/a.yaml": pod("a")},
+            [""],
+            "ctl dev -f ops",
+            [],
+        ),
+        ({"skaffold.yaml": "apiVersion: skaffold/v3\nbiuld: {}", "ops/a.yaml": pod("a")}, [""], "ctl dev -f ops", []),
+        (
+            {"compose.yml": "services: {web: {build: .}, db: {image: db}, proxy: {image: nginx}}"}
+            | {"compose.dev.yml": "services: {web: {build: .}, db: {image: db}}"},
+            [""],
+            "ctl dev -f compose.dev.yml",
+            ["web"],
+        ),
+        (
             {"a/k8s/a.yaml": pod("a"), "a/Dockerfile": "", "b/k8s/a.yaml": pod("a"), "b/Dockerfile": ""},
             ["2"],
             "cd b && ctl dev -f k8s",
@@ -250,3 +264,15 @@ def test_a_chart_asks_for_its_placeholder_and_its_required_values(run, capsys):
     documents = load_application(run(["1,2\\", "007", ""]), Path.cwd(), set()).documents
     assert documents[0]["data"] == {"password": "1,2\\", "user": "007"}
     assert "ctl dev --set image.repository=shop --set db.password=... --set db.user=...\n" in capsys.readouterr().err
+
+
+@pytest.mark.needs("helm")
+def test_a_removed_api_version_in_a_chart_comes_with_the_current_one():
+    old = "{apiVersion: autoscaling/v2beta1, kind: HorizontalPodAutoscaler, metadata: {name: a}}"
+    plan = plan_of(CHART | {"chart/templates/b.yaml": old, "Dockerfile": ""})
+    assert "use apiVersion autoscaling/v1 or autoscaling/v2" in plan["messages"][0]
+
+
+def test_a_service_with_a_port_may_finish_unless_it_is_restarted(shop):
+    write({"compose.yml": "services: {a: {image: a, ports: ['80:80']}, b: {image: b, restart: always}}"})
+    assert load_application(Selection(), shop, set()).possible_one_shots() == {"a"}
