@@ -2,7 +2,7 @@
 
 An object gets the project's label only if ``ctl dev`` creates it, and only objects with that label are ever deleted.
 Namespaces, CRDs and PersistentVolumes contain the data of others, so they never get the label. A claim is deleted only
-by ``--down --volumes``. ``takeover.py`` has made sure that no other project has the same label.
+by ``--down --volumes`` or ``--reset``. ``takeover.py`` has made sure that no other project has the same label.
 """
 
 import time
