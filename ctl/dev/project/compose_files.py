@@ -93,7 +93,8 @@ class ComposeFiles:
                 raise UnansweredError([_ask_for(name, reason) for name, reason in variables.items()])
         for text in trial.warnings:
             warn(text)
-        return trial.project
+        real = {name: value for name, value in trial.project.variables.items() if name not in variables}
+        return replace(trial.project, variables=real)
 
     def find_offers(self) -> list[Question]:
         """Offer to create a missing .env, if the files load without it, but lack variables."""
@@ -182,8 +183,9 @@ def _ask_for_profile(project: Project) -> list[Question]:
 
 
 def _builds(project: Project) -> list[object]:
-    services = (project.services | project.inactive).values()
-    return [(service.get("build"), service.get("develop")) for service in services]
+    """What manifests use of a project."""
+    services = [item for item in (project.services | project.inactive).values() if {"build", "develop"} & item.keys()]
+    return [(service.get("image"), service.get("build"), service.get("develop")) for service in services]
 
 
 def _with_images(project: Project, flags: Sequence[str], directory: Path) -> Project:

@@ -229,6 +229,7 @@ def test_an_example_may_have_any_usual_name(shop, name, others, example):
         ("services: {web: {build: ., image: web, env_file: .env}}", "Compose"),
         ("services: {web: {build: ., image: web, environment: ['A=${A:?}']}}", "Compose"),
         ("services: {web: {build: {context: ., args: ['A=${A:?}']}, image: web}}", "only image"),
+        ("services: {web: {build: ., image: 'web:${TAG:?}'}}", "only image"),
         ("services: [", "only image"),
     ],
 )
