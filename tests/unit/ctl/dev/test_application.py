@@ -281,7 +281,8 @@ class Watched:
         self._reporter.expect(prepare(loaded.documents, "p", loaded.service_of, {}), [], loaded.possible_one_shots())
 
     def observe(self, **status):
-        self._pods = [Pod(metadata={"name": "seed-1", "uid": "1"}, status={"containerStatuses": [status]})]
+        spec, statuses = {"containers": [{"name": "seed"}]}, [{"name": "seed", **status}]
+        self._pods = [Pod(metadata={"name": "seed-1", "uid": "1"}, spec=spec, status={"containerStatuses": statuses})]
         self.client.get.return_value = self._pods[0]
         self._reporter.poll()
 
