@@ -83,6 +83,11 @@ def test_a_file_that_was_edited_on_the_host_is_kept(execute, capsys, host, conta
     assert "src/a is kept" in capsys.readouterr().err
 
 
+def test_a_changed_file_of_the_image_is_copied_if_the_host_never_had_it(execute):
+    execute(COMPOSE, {"app/lock": "built"}, "printf new >app/lock")
+    assert files_in("src") == {"src/lock": "new"}
+
+
 def test_a_link_on_the_host_is_not_followed(execute):
     write({"outside/kept": "", "src/a": ""})
     Path("src/link").symlink_to("../outside")
