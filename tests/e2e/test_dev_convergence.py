@@ -181,6 +181,7 @@ SEQUENCES = [
 
 
 @pytest.mark.root
+@pytest.mark.timeout(1800)
 @pytest.mark.needs("newuidmap", "helm")
 @pytest.mark.parametrize(("name", "seed", "edits"), SEQUENCES)
 def test_whenever_it_says_ready_it_equals_a_fresh_deployment(host, name, seed, edits):

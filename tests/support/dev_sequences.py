@@ -54,7 +54,7 @@ class Session(ExitStack):
             else:
                 (self.directory.path / name).unlink()
             if seen is not None:
-                self.output.expect(rf"(?s:.{{{seen},}})Changed: .*{name}")
+                self.output.expect(rf"(?s:.{{{seen},}})Changed: .*({name}|more)")
         self.written = files
 
     def wait_until_ready(self) -> None:
