@@ -31,7 +31,7 @@ POD_DIFFERENCES = (
     "The messages of events and of waiting containers differ. Those of `BackOff` and `DNSConfigForming` are the same,"
     " and so are those of `FailedMount` for a missing object, key or host path.",
     "A container that waits for a volume has the message of the `FailedMount` event in its status, too.",
-    "No event is dropped. Kubernetes' kubelet drops most of a pod's events after the first 25 of a type.",
+    "Events are not limited for each pod. Kubernetes' kubelet drops most after the first 25 of a type.",
     "A failed pull causes no crash-loop back-off, and a restart of the kubelet does not reset one.",
     "The previous instance of a container is kept for its log and `lastState`, also after the container has finished.",
     "The log of a container that could not start is empty, as with containerd.",
