@@ -1,6 +1,7 @@
 """Connects to a port on request, for ``ctl why``, and finds out which protocol the server speaks.
 
-Of a response, only the protocol and the HTTP status are reported.
+Of a response, only the protocol and the HTTP status are reported. An application logs what it does not understand, so a
+second protocol is tried only if the server's reaction to the first points to it.
 """
 
 import asyncio
@@ -8,6 +9,7 @@ import os
 import re
 import ssl
 from contextlib import suppress
+from typing import NamedTuple
 from urllib.parse import quote
 
 from knarr.protos.knarr import node_pb2 as pb
@@ -19,43 +21,77 @@ DETECT_S = 1.0
 RESET_S = 0.1
 """How long to watch a connection to a Service. The proxy accepts it first, and resets it if it reaches no pod."""
 PROTOCOLS = ("https", "http", "h2", "h2c")
+DRAIN_S = 1.0
+"""How long to read the rest of a response. A server logs an error if the client leaves before that is sent."""
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex("000000040000000000")
 SETTINGS = b"\x04\x00\x00\x00\x00\x00"
 """The type, flags and stream of the frame with which an HTTP/2 server begins."""
 STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})")
 BAD_REQUEST = 400
+WANTS_TLS = re.compile(rb"HTTPS (server|port)|SSL-enabled|requires TLS")
+"""What Go, nginx, Apache and Tomcat respond to a plaintext request on a TLS port."""
+TLS_ALERT = b"\x15\x03"
+
+
+class Attempt(NamedTuple):
+    """``alternatives`` are the protocols that the server's reaction points to."""
+
+    response: pb.ProbeResponse
+    alternatives: tuple[str, ...] = ()
 
 
 async def probe(address: str, request: pb.ProbeRequest) -> pb.ProbeResponse:
     """Connect to ``request.port`` at an IP address, and send a request if ``request`` names a protocol."""
-    response = await _attempt(address, request, request.protocol, RESPONSE_S)
-    if response.error or not request.protocol:
-        return response
-    if not response.protocol:
-        others = [protocol for protocol in PROTOCOLS if protocol != request.protocol]
-    else:  # many TLS servers respond to a plaintext request with status 400
-        others = ["https"] if (response.protocol, response.status) == ("http", BAD_REQUEST) else []
-    attempts = await asyncio.gather(*(_attempt(address, request, protocol, DETECT_S) for protocol in others))
-    return next((attempt for attempt in attempts if attempt.protocol), response)
+    first = await _attempt(address, request, request.protocol, RESPONSE_S)
+    untried, tried = [*first.alternatives], {request.protocol}
+    for protocol in untried:  # the list grows during the loop
+        if protocol not in tried:
+            tried.add(protocol)
+            response, alternatives = await _attempt(address, request, protocol, DETECT_S)
+            if response.protocol:
+                return response
+            untried += alternatives
+    return first.response
 
 
-async def _attempt(address: str, request: pb.ProbeRequest, protocol: str, timeout_s: float) -> pb.ProbeResponse:
+async def _attempt(address: str, request: pb.ProbeRequest, protocol: str, timeout_s: float) -> Attempt:
     try:
         async with asyncio.timeout(CONNECT_S):
             reader, writer = await asyncio.open_connection(address, request.port)
     except OSError as err:
-        return pb.ProbeResponse(error=os.strerror(err.errno) if err.errno else f"no response in {CONNECT_S:g} s")
+        error = os.strerror(err.errno) if err.errno else f"no response in {CONNECT_S:g} s"
+        return Attempt(pb.ProbeResponse(error=error))
     try:
         if not protocol:
-            return pb.ProbeResponse(error="Connection reset" if request.cluster_ip and await _is_reset(reader) else "")
+            is_reset = request.cluster_ip and await _is_reset(reader)
+            with suppress(OSError):  # closing with an unread greeting would reset the connection
+                writer.write_eof()
+            await _drain(reader, RESET_S)
+            return Attempt(pb.ProbeResponse(error="Connection reset" if is_reset else ""))
         async with asyncio.timeout(timeout_s):
-            return await _exchange(reader, writer, request, protocol)
+            start = await _exchange(reader, writer, request, protocol)
+        return _classify(start + await _drain(reader, RESET_S if protocol in ("h2", "h2c") else DRAIN_S), protocol)
     except TimeoutError:
-        return pb.ProbeResponse(timed_out=True)
-    except (OSError, EOFError):
-        return pb.ProbeResponse()
+        # A plaintext server waits for the end of a line that a TLS handshake may not have.
+        return Attempt(pb.ProbeResponse(timed_out=True), ("http",) if protocol in ("https", "h2") else ())
+    except OSError:
+        return Attempt(pb.ProbeResponse(), ("http",) if protocol in ("https", "h2") else ("https",))
     finally:
         writer.close()
+
+
+def _classify(received: bytes, protocol: str) -> Attempt:
+    """What a server's response to a request in ``protocol`` shows. Pure."""
+    http1, http2 = ("https", "h2") if protocol in ("https", "h2") else ("http", "h2c")
+    if received[3:9] == SETTINGS:
+        return Attempt(pb.ProbeResponse(protocol=http2))
+    if match := STATUS_LINE.match(received):
+        status = int(match[1])
+        alternatives = ("https",) if status == BAD_REQUEST and WANTS_TLS.search(received) else ()
+        return Attempt(pb.ProbeResponse(protocol=http1, status=status * (protocol == http1)), alternatives)
+    if not received or received.startswith(TLS_ALERT):  # TLS and HTTP/2 servers close without a response
+        return Attempt(pb.ProbeResponse(), ("https", "h2", "h2c") if http1 == "http" else ("https", "h2"))
+    return Attempt(pb.ProbeResponse(), (http1,))
 
 
 async def _is_reset(reader: asyncio.StreamReader) -> bool:
@@ -69,7 +105,8 @@ async def _is_reset(reader: asyncio.StreamReader) -> bool:
 
 async def _exchange(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, request: pb.ProbeRequest, protocol: str
-) -> pb.ProbeResponse:
+) -> bytes:
+    """Send a request, and return the start of the response."""
     if protocol in ("https", "h2"):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the proxy does not verify backends either
@@ -77,18 +114,17 @@ async def _exchange(
         await writer.start_tls(context)
     if protocol in ("h2", "h2c"):
         writer.write(HTTP2_PREFACE)
-        return pb.ProbeResponse(protocol=protocol if (await reader.readexactly(9))[3:] == SETTINGS else "")
+        return await reader.read(1 << 16)
     path, host = quote(request.path or "/", safe="/%:@!$&'()*+,;=~"), quote(request.host or "localhost")
     writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: ctl-why\r\nConnection: close\r\n\r\n".encode())
-    start = await reader.readexactly(1)
-    match = STATUS_LINE.match(start + await reader.readexactly(11)) if start == b"H" else None
-    if match is None:
-        return pb.ProbeResponse()
-    with suppress(OSError):  # some servers log an error if the client leaves before the response is sent
-        await asyncio.wait_for(_discard(reader), RESET_S)
-    return pb.ProbeResponse(protocol=protocol, status=int(match[1]))
+    return await reader.read(1 << 16)
 
 
-async def _discard(reader: asyncio.StreamReader) -> None:
-    while await reader.read(1 << 16):
-        pass
+async def _drain(reader: asyncio.StreamReader, timeout_s: float) -> bytes:
+    """Read until the server closes the connection, and return the start of what it has sent."""
+    received = b""
+    with suppress(OSError):
+        async with asyncio.timeout(timeout_s):
+            while chunk := await reader.read(1 << 16):
+                received = (received + chunk)[:4096]
+    return received

@@ -24,6 +24,7 @@ NOT_FOUND = b"HTTP/1.1 404 Not Found\r\n\r\n"
         (bytes.fromhex("000000040000000000"), False, "http", ProbeResponse(protocol="h2c")),
         (b"-ERR unknown command\r\n", False, "http", ProbeResponse()),
         (NOT_FOUND, False, "", ProbeResponse()),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\nInvalid host", False, "http", ProbeResponse(protocol="http", status=400)),
     ],
 )
 async def test_the_protocol_of_a_server_is_detected(
@@ -54,6 +55,7 @@ async def test_the_protocol_of_a_server_is_detected(
     assert any(data.startswith(b"GET /a%20b%0D%0A HTTP/1.1\r\nHost: shop.test\r\n") for data in received) == bool(
         requested
     )
+    assert requested != "http" or all(data.startswith(b"GET ") for data in received)
 
 
 async def test_a_closed_port_is_reported() -> None:
