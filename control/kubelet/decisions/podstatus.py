@@ -112,12 +112,14 @@ class _Status:
         """Whether the pod is deleted, and the runtime has nothing left of it. Its host ports are free then, too."""
         return self.pod.metadata.HasField("deletionTimestamp") and self.runtime.empty
 
+    def _was_initialized(self) -> bool:
+        return any(condition.type == "Initialized" and condition.status == "True" for condition in self.old.conditions)
+
     def _end_waiting(self, status: core.PodStatus) -> None:
         """Report the containers that were due to start as terminated. Those behind an init container keep waiting."""
         init, regular = status.initContainerStatuses, status.containerStatuses
         begun = [index for index, entry in enumerate(init) if entry.containerID]
-        is_initialized = any(c.type == "Initialized" and c.status == "True" for c in self.old.conditions)
-        due = [*init[: max(begun, default=0) + 1], *(regular if is_initialized or not init else ())]
+        due = [*init[: max(begun, default=0) + 1], *(regular if self._was_initialized() or not init else ())]
         for entry in due:
             if entry.state.HasField("waiting"):
                 entry.state.CopyFrom(core.ContainerState(terminated=_unknown_end()))
@@ -391,8 +393,8 @@ class _Status:
         sidecars = {spec.name for spec in self.pod.spec.initContainers if is_sidecar(spec)}
         missing = [c.name for c in status.initContainerStatuses if not (c.started if c.name in sidecars else c.ready)]
         has_begun = any(self.runtime.newest(spec.name) for spec in self.pod.spec.containers)
-        if self.is_ending:
-            has_begun = has_begun or any(entry.containerID for entry in status.containerStatuses)
+        if self.is_ending:  # its sidecars are stopped, and its containers removed
+            has_begun = has_begun or self._was_initialized()
         if missing and not has_begun:
             done.status, done.reason = "False", "ContainersNotInitialized"
             done.message = f"containers with incomplete status: [{' '.join(missing)}]"

@@ -191,7 +191,8 @@ class _Generator:
 
     def mounts(self):
         mounts = []
-        for volume in self.random.sample(self.volumes, len(self.volumes)) * self.pick(1, 1, 1, 2):
+        volumes = [volume for volume in self.volumes if volume["name"] not in ("state", "watch")]
+        for volume in self.random.sample(volumes, len(volumes)) * self.pick(1, 1, 1, 2):
             if self.maybe(0.2):
                 continue
             outer = self.pick(*mounts) if mounts and self.is_alone else {}

@@ -71,8 +71,9 @@ def _container_of(event):
 
 
 def _describe(event):
-    shown = re.match(SHOWN_OF_MESSAGE.get(event["reason"], ""), event["message"])
-    message = shown[0] if shown else event["message"]
+    message = re.sub(r" : \[([^,]*),.*", r" : \1", event["message"])  # knarr reports the first of several causes
+    shown = re.match(SHOWN_OF_MESSAGE.get(event["reason"], ""), message)
+    message = shown[0] if shown else message
     return normalize(f"{event['type']} {event['reason']} {_container_of(event)} {message}").strip()
 
 

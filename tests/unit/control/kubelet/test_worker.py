@@ -9,6 +9,7 @@ from unittest.mock import MagicMock
 from knarr.control.kubelet.config.settings import ContainerGCPolicy
 from knarr.control.kubelet.decisions.actions import RemoveContainer, StartContainer
 from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.control.kubelet.decisions.podstatus import pod_status
 from knarr.control.kubelet.execute import Executor
 from knarr.control.kubelet.shared_state import PodState
 from knarr.control.kubelet.storage.volumes import Volumes
@@ -89,3 +90,15 @@ async def test_a_container_that_exits_during_the_observation_is_not_in_backoff(
     worker.update(pod())
     await worker._round(SimpleNamespace(create_task=lambda work, name: work.close()))
     assert (reported, worker._busy) == ([""], {("start", "main")})
+
+
+def test_a_replaced_container_whose_successor_cannot_start_falls_back_to_its_restart_policy(
+    pod: Any, state: Any, sandbox: Any, container: Any
+) -> None:
+    services = SimpleNamespace(runtime=None, http=None, now=lambda: 0.0, dead=ContainerGCPolicy())
+    worker, web = PodWorker(services, "u1"), pod({"name": "main", "image": "absent:1"}, restartPolicy="Never")
+    runtime = worker.subject.runtime = state(sandbox(), container("main", "exited", code=143))
+    worker._replaced.add("main-0")
+    assert pod_status(web, runtime, worker._view(), 0.0).phase == "Running"
+    worker._fail("main", "ErrImagePull", "not found")
+    assert pod_status(web, runtime, worker._view(), 0.0).phase == "Failed"
