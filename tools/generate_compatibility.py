@@ -32,7 +32,7 @@ POD_DIFFERENCES = (
     " and so are those of `FailedMount` for a missing object, key or host path.",
     "A container that waits for a volume has the message of the `FailedMount` event in its status, too.",
     "Events are not limited for each pod. Kubernetes' kubelet drops most after the first 25 of a type.",
-    "A failed pull causes no crash-loop back-off, and a restart of the kubelet does not reset one.",
+    "A container that cannot be created gets no crash-loop back-off. A restart of the kubelet resets none.",
     "The previous instance of a container is kept for its log and `lastState`, also after the container has finished.",
     "The log of a container that could not start is empty, as with containerd.",
     "The conditions of a deleted pod have the reason `PodFailed` or `PodCompleted`.",

@@ -52,15 +52,16 @@ def of_status(pod, events):
         found[f"condition {condition['type']}"] = [condition.get(key) for key in shown]
     for kind in ("Normal", "Warning"):
         found[f"drops {kind}"] = sum(event["count"] for event in events if event["type"] == kind) >= EVENTS_MAX
-    # Kubernetes treats a failed pull like a restart, and reports a back-off for it.
-    unpulled = {_container_of(event) for event in events if event["reason"] == "ErrImageNeverPull"}
-    events = [event for event in events if event["reason"] != "BackOff" or _container_of(event) not in unpulled]
+    # Kubernetes treats a container that cannot be created like one that restarts, and reports a back-off for it.
+    failures = [event for event in events if event["reason"] == "Failed"]
+    uncreated = {_container_of(event) for event in failures if "cannot start container" not in event["message"]}
+    events = [event for event in events if event["reason"] != "BackOff" or _container_of(event) not in uncreated]
     events = [event for event in events if not CAUSED_BY_LOAD.search(event["message"])]
     found |= {f"event {_describe(event)}": True for event in events}
     for entry in statuses_of(pod):
         is_looping = any(e["reason"] == "BackOff" and _container_of(e) == entry["name"] for e in events)
         of_container = _of_container(entry, is_looping)
-        if entry["name"] in unpulled:
+        if entry["name"] in uncreated:
             of_container["restarts"] = None
         found |= {f"{entry['name']} {key}": value for key, value in of_container.items()}
     return found
