@@ -25,6 +25,7 @@ from knarr.control.kubelet.decisions.qos import limits_of
 from knarr.control.kubelet.decisions.restart import is_sidecar
 from knarr.control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
 from knarr.control.kubelet.execute import Executor
+from knarr.control.kubelet.pod_volumes import PodVolumes
 from knarr.control.kubelet.probing.probes import Prober, ProbeResult
 from knarr.control.kubelet.shared_state import PodState
 from knarr.protos.cri import runtime_pb2 as cri
@@ -101,11 +102,19 @@ class HollowRuntime:
         return f"{next(self._ids):064x}"
 
 
+class HollowVolumes(PodVolumes):
+    """A hollow pod has no files."""
+
+    async def keep_updated(self) -> None:
+        """There is nothing to update."""
+
+
 class HollowExecutor(Executor):
     """Executes a pod's actions in the memory of a ``HollowRuntime``. ``changed`` is called when a container exits."""
 
     def __init__(self, subject: PodState, runtime: HollowRuntime, changed: Callable[[], None]) -> None:
         super().__init__(subject)
+        self.volumes = HollowVolumes(subject)
         self._hollow, self._changed = runtime, changed
 
     async def execute(self, action: Action) -> None:
@@ -134,9 +143,6 @@ class HollowExecutor(Executor):
                 await self._finish()
             case PullImage():
                 pass  # every image is present
-
-    async def refresh_volumes(self) -> None:
-        """There are no volumes."""
 
     def _begin(self, action: StartContainer) -> None:
         spec, now = self._spec(action.name), time.time()

@@ -82,7 +82,6 @@ class PodWorker:
         self._executor = Executor(self.subject)
         self._forced = False
         self._wake = asyncio.Event()
-        self._volumes = self._executor.volumes
         self._busy: set[tuple[str, ...]] = set()
         # Per action: how often it ran since the runtime's state last changed, and when it may run again.
         self._tried: dict[Action, tuple[int, float]] = {}
@@ -117,7 +116,7 @@ class PodWorker:
         if not self.subject.accept(pod):
             return False
         if old is not None and affects_volumes(old, pod):
-            self._volumes.update_soon()
+            self._executor.volumes.update_soon()
             self._is_resized |= _resources_of(old) != _resources_of(pod)
             images = {spec.name: spec.image for spec in specs(old)}
             for spec in specs(pod):
@@ -139,7 +138,7 @@ class PodWorker:
         """Drop the delays that were computed before the clock jumped, and refresh the pod's tokens."""
         self._tried.clear()
         self._failures.clear()
-        self._volumes.update_soon(repeats=True)
+        self._executor.volumes.update_soon(repeats=True)
         self.wake()
 
     def evict(self, eviction: Eviction) -> None:
@@ -183,7 +182,7 @@ class PodWorker:
         """Run rounds until nothing is left of the pod. An exception (a bug or a broken node) stops the kubelet."""
         pod_uid.set(self.uid)
         async with asyncio.TaskGroup() as tasks:
-            refreshing = tasks.create_task(self._volumes.keep_updated(), name="refresh-volumes")
+            refreshing = tasks.create_task(self._executor.volumes.keep_updated(), name="refresh-volumes")
             wake_at: float | None = None
             while not self._is_finished():
                 await self._sleep(wake_at)
@@ -224,7 +223,7 @@ class PodWorker:
         is_inherited = self.subject.runtime is None and any(container.running for container in runtime.containers)
         self.subject.runtime, pod = runtime, self.subject.pod
         if is_inherited:  # the tokens of an earlier kubelet may have expired
-            self._volumes.update_soon(repeats=True)
+            self._executor.volumes.update_soon(repeats=True)
         if pod is not None and self.is_active and not deadline_passed(pod, now):
             runtime = before_hooks(pod, runtime, {key[1] for key in stale | self._busy if key[0] == "start"})
         self._sync_probes(pod, runtime, tasks)
@@ -448,7 +447,7 @@ class PodWorker:
 
     async def _release(self) -> bool:
         """Unmount the pod's CSI volumes and release its devices. False if a driver cannot do so now."""
-        await self._volumes.close()
+        await self._executor.volumes.close()
         is_free = True
         for part in (self.services.mounter, self.services.devices, self.services.device_plugins):
             try:
