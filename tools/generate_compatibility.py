@@ -35,6 +35,7 @@ POD_DIFFERENCES = (
     "A container that cannot be created gets no crash-loop back-off. A restart of the kubelet resets none.",
     "The previous instance of a container is kept for its log and `lastState`, also after the container has finished.",
     "The log of a container that could not start is empty, as with containerd.",
+    "A container that has just exited is not probed.",
     "The conditions of a deleted pod have the reason `PodFailed` or `PodCompleted`.",
     "The downward API does not add the annotations `kubernetes.io/config.seen` and `kubernetes.io/config.source`.",
     "Container statuses lack `allocatedResourcesStatus`.",

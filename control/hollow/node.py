@@ -47,9 +47,6 @@ class HollowWorker(PodWorker):
         if not self._busy:
             await super()._report(pod, runtime, view, now)
 
-    async def _refresh_volumes(self) -> None:
-        """There are none."""
-
     async def _unmount(self) -> None:
         """There is nothing to unmount."""
 

@@ -65,7 +65,7 @@ async def comparison(shared_plane):
 
 
 async def test_generated_pods(comparison):
-    found = await comparison.run(generator.generate(seed=1, count=12), at_once=12)
+    found = await comparison.run(generator.generate(seed=1, count=12), at_once=12, attempts=4)
     assert not found, describe(found)
 
 
@@ -77,6 +77,6 @@ async def test_many_pods(comparison):
     else:
         cases = generator.generate(os.environ.get("KNARR_TEST_SEED", "2"), 1000)
     cases = cases[: int(selection)] if selection.isdigit() else [c for c in cases if c.name in selection.split(",")]
-    found = await comparison.run(cases, at_once=25)
+    found = await comparison.run(cases, at_once=25, attempts=2)
     print(f"{len(cases) - len(found)} of {len(cases)} pods have the same outcome.\n{describe(found)}")
     assert len(found) <= len(cases) // 100

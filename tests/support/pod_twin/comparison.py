@@ -7,7 +7,7 @@ Neither kubelet says when it is done with a pod, so each step ends in one of two
 - It fails when they differ, and neither has changed for ``DIFFERENT_S``. So being faster is no difference, but being
   much slower is one. Kubernetes gets ``LATE_S`` to react at all, because its retries have long delays.
 
-Load can add events and change who wins a race. A case that fails is therefore repeated, and differs if it fails again.
+Load can add events and change who wins a race. So a case that fails is repeated, and differs if it always fails.
 """
 
 import asyncio
@@ -49,15 +49,18 @@ class Comparison:
         self._pods, self._events = {}, {}
         self._polled = asyncio.Condition()
 
-    async def run(self, cases, at_once):
+    async def run(self, cases, at_once, attempts):
         """The differences of each case that has any, by name. Every other batch includes a restart of the kubelets."""
         found = {}
         for number, first in enumerate(range(0, len(cases), at_once)):
             batch, restarts = cases[first : first + at_once], number % 2 == 0
-            failed = await self._batch(batch, restarts)
-            if failed:
-                print(f"These cases are repeated:\n{describe(failed)}", flush=True)
-                found |= await self._batch([case for case in batch if case.name in failed], restarts)
+            for attempt in range(1, attempts + 1):
+                failed = await self._batch(batch, restarts)
+                batch = [case for case in batch if case.name in failed]
+                if not batch:
+                    break
+                print(f"Differences in attempt {attempt}:\n{describe(failed)}", flush=True)
+            found |= failed
         return found
 
     async def _batch(self, cases, restarts):

@@ -32,7 +32,7 @@ def differences(annotation, shape, at):
 @pytest.mark.parametrize(
     ("section", "expected"),
     [
-        ("services", APPLIED_BY_LOADER),
+        ("services", APPLIED_BY_LOADER | {"build.program"}),  # only Skaffold's artifacts have it
         ("networks", set()),
         ("volumes", set()),
         ("secrets", {"content"}),  # only a config has it
