@@ -69,6 +69,11 @@ def of_status(pod, events):
         if entry["name"] in uncreated:
             of_container["restarts"] = None
         found |= {f"{entry['name']} {key}": value for key, value in of_container.items()}
+    has_sidecar = any("restartPolicy" in spec for spec in pod["spec"].get("initContainers", []))
+    if has_sidecar and "deletionTimestamp" in pod["metadata"]:
+        # In Kubernetes, these depend on whether a status is written between the stop of the sidecar and the end.
+        found["condition Initialized"] = None
+        found |= {f"{entry['name']} state": None for entry in statuses_of(pod) if "containerID" not in entry}
     return found
 
 
