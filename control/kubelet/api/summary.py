@@ -39,6 +39,8 @@ class HostUsage:
     """(free, maximum)."""
     disk: os.statvfs_result | None = None
     devices: tuple[procfs.Device, ...] = ()
+    rss_bytes: int = 0
+    """The anonymous memory of all processes."""
 
 
 @dataclass(frozen=True)
@@ -79,16 +81,18 @@ class SummaryProvider:
     def _machine(self, containers: Iterable[cri.ContainerStats]) -> HostUsage:
         cpu, root, machine = read_cpu(), self._kubelet.services.volumes.root, self._kubelet.reporter.machine
         busy_ns, memory = cpu.busy_ns, read_memory()
+        rss_bytes = procfs.meminfo().get("AnonPages", 0)
         own = [row for row in containers if POD_UID in row.attributes.labels]
         if "cpu" in machine.simulated:
             busy_ns = sum(row.cpu.usage_core_nano_seconds.value for row in own)
         if "memory" in machine.simulated:
             used = sum(row.memory.working_set_bytes.value for row in own)
             memory = max(machine.memory_bytes - used, 0), machine.memory_bytes
+            rss_bytes = sum(row.memory.rss_bytes.value for row in own)
         booted = time.time() - time.clock_gettime(CLOCK_BOOTTIME)
         return HostUsage(
             self._kubelet.services.node.name, booted, cpu.at_ns, busy_ns, memory, read_processes(),
-            os.statvfs(root), tuple(procfs.network_devices("self")),
+            os.statvfs(root), tuple(procfs.network_devices("self")), rss_bytes,
         )  # fmt: skip
 
     def _start_times(self) -> dict[str, float]:
@@ -138,6 +142,7 @@ def _node(machine: HostUsage, rates: Mapping[str, int]) -> Fields:
         "cpu": {"time": at, "usageNanoCores": rates.get(NODE, 0), "usageCoreNanoSeconds": machine.cpu_ns},
         "memory": {
             "time": at, "availableBytes": free, "usageBytes": total - free, "workingSetBytes": total - free,
+            "rssBytes": machine.rss_bytes,
         },
         "rlimit": {"time": at, "maxpid": pids_max, "curproc": pids_max - pids},
     }  # fmt: skip

@@ -58,6 +58,7 @@ async def test_kubernetes_programs_use_the_http_api_of_the_kubelet(plane: Any, m
         assert live["metadata"]["uid"] == pod.metadata.uid and live["spec"]["containers"][0]["name"] == "main"
         summary = json.loads(await get("/stats/summary"))
         assert summary["node"]["nodeName"] == pod.spec.nodeName and summary["node"]["memory"]["workingSetBytes"] > 0
+        assert summary["node"]["memory"]["rssBytes"] > 0  # clients in Go dereference it
         assert summary["pods"][0]["containers"][0]["memory"]["workingSetBytes"] > 0
         resource = await get("/metrics/resource")
         labels = 'container="main",namespace="default",pod="asked"'
