@@ -26,7 +26,7 @@ INTERNAL_ANNOTATION = re.compile(r":kubernetes\.io/config\.(seen|source)=")
 LINES_MAX = 6
 CAUSED_BY_LOAD = re.compile(
     r"failed to sync \w+ cache|not registered"
-    r"|probe failed: .*:80\d\d\b.*(refused|reset|deadline|EOF|timeout|Connect call failed)"
+    r"|probe failed: .*:80\d\d\b.*(refused|reset|deadline|EOF|timeout)|Connect call failed .*, 80\d\d\)"
     r"|probe errored .*(EXITED|not running|not found|no such container)"
 )
 """Among these are the probes that reach a container just before it listens, or just after it has exited."""

@@ -56,7 +56,7 @@ export function stateOf(pod, node) {
     const health = age(unready.state.running.startedAt) > READY_TIMEOUT_S + initialDelaySeconds ? "failing" : "starting";
     return { health, reason: "NotReady", summary: "The pod is running but not ready, so it receives no traffic." };
   }
-  // A volume that cannot be mounted leaves no other trace in the status.
+  // With Kubernetes' own kubelet, a volume that cannot be mounted leaves no other trace in the status.
   const waiting = containers.every(({ state }) => state?.waiting) && containers[0]?.state.waiting;
   if (waiting && age(status.startTime) > START_S) return reported("pending", waiting);
   return { health: "starting", summary: `The pod is starting on ${spec.nodeName}.`, detail: condition(pod, "Ready")?.message };
