@@ -125,10 +125,11 @@ def kubernetes_fields() -> Iterator[str]:
 def _pods() -> Iterator[str]:
     yield "## Pods"
     yield paragraph("""
-        Of 100 generated pods, from a seed that was not used for tuning, 96 have the same outcome on knarr's kubelet as on
-        Kubernetes' kubelet 1.34.3. In the other four, the timing of a probe, of an optional ConfigMap or of a restart
-        differs. All 34 pods of 29 public charts, from Bitnami and the Prometheus community, have the same outcome, with
-        a reporting script in place of their programs. `make test-long K=test_many_pods` runs the comparison.
+        Of 100 generated pods, from a seed that was not used for tuning, 96 have the same outcome on knarr's kubelet as
+        on Kubernetes' kubelet 1.34.3. In the other four, the timing of a probe, of an optional ConfigMap or of a
+        restart differs. All 34 pods of 29 public charts, from Bitnami and the Prometheus community, have the same
+        outcome, with a reporting script in place of their programs.
+        `make test-long K=test_many_pods` runs the comparison.
     """)
     yield paragraph("""
         Each pod runs on both kubelets, with knarr's runtime and API server. The test compares what its containers see
