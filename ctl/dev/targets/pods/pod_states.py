@@ -67,3 +67,9 @@ def has_failed(pod: Pod) -> bool:
         status.state.terminated.exitCode or start_failure(status.state.waiting)
         for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     )
+
+
+def runs_of(pod: Pod) -> list[tuple[str, bool]]:
+    """The ID of each container, and whether it runs. Whole statuses cannot be compared, because Kubernetes' API server
+    includes empty fields in some encodings and omits them in others."""
+    return [(status.containerID, status.state.HasField("running")) for status in pod.status.containerStatuses]

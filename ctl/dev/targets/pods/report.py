@@ -22,6 +22,7 @@ from knarr.ctl.dev.targets.pods.pod_states import (
     is_initializing,
     is_ready,
     probe_delay_s,
+    runs_of,
 )
 from knarr.ctl.dev.targets.pods.readiness import judge
 from knarr.ctl.dev.targets.pods.templates import REVISION, Workload
@@ -241,7 +242,7 @@ class Reporter:
     def _is_current(self, pod: Pod) -> bool:
         """Whether the status of a pod is still true. If a container has exited since, ``why`` finds it missing."""
         live = run_blocking(self._client.get(Pod, pod.metadata.name, pod.metadata.namespace))
-        return live.status.containerStatuses == pod.status.containerStatuses and not self._observe(pod).has_exited
+        return runs_of(live) == runs_of(pod) and not self._observe(pod).has_exited
 
     def _report_problem(self, service: PodService, key: Key, response: pb.WhyResponse) -> None:
         if not response.is_problem:
