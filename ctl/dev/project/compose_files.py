@@ -99,8 +99,8 @@ class ComposeFiles:
     def find_offers(self) -> list[Question]:
         """Offer to create a missing .env, if the files load without it, but lack variables."""
         trial = self._try({}, uses_examples=False)
-        is_wanted = trial.lacks_variables and self.selection.may_copy_examples
-        return [*map(ask_to_create, _with_examples(trial))] if is_wanted else []
+        should_ask = trial.lacks_variables and self.selection.may_copy_examples
+        return [*map(ask_to_create, _with_examples(trial))] if should_ask else []
 
     def _find_questions(self, failed: _Trial) -> list[Question]:
         """All that the files lack, assuming that the user copies the examples."""

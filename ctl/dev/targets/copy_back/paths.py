@@ -39,7 +39,7 @@ class SyncedPath:
 def find_synced_paths(application: Application, service: str) -> list[SyncedPath]:
     """Raises CtlError for an invalid rule."""
     rules = [rule for rule in rules_of(application.project, lambda _: None) if rule.service == service]
-    # A pattern says which edits to send. What a command generates beside those files is wanted too.
+    # A pattern says which edits to send. What a command generates beside those files is copied too.
     synced = [replace(rule, include=()) for rule in rules if rule.target]
     rebuilding = [rule for rule in rules if rule.action == "rebuild"]
     if application.pipeline and service in application.pipeline.artifacts:

@@ -115,8 +115,8 @@ def _read_archive(container: Container, directory: str, name: str) -> Iterator[t
             with tarfile.open(fileobj=output, mode="r:") as archive:
                 for member in archive:
                     path = posixpath.normpath(member.name)
-                    is_wanted = {"", "..", *SKIPPED_DIRECTORIES}.isdisjoint(path.split("/"))
-                    if is_wanted and (member.isreg() or member.islnk()) and (file := archive.extractfile(member)):
+                    is_included = {"", "..", *SKIPPED_DIRECTORIES}.isdisjoint(path.split("/"))
+                    if is_included and (member.isreg() or member.islnk()) and (file := archive.extractfile(member)):
                         yield path, file.read(), member.mode
         except (tarfile.TarError, KeyError) as err:
             fail(f"cannot read {directory} from the container: {err}")

@@ -33,8 +33,8 @@ def settings(name, **data):
 
 def chart(name, text="one", version="1.0.0", repository="", **needs):
     dependencies = [
-        {"name": other, "version": wanted, "repository": repository or f"file://../{other}"}
-        for other, wanted in needs.items()
+        {"name": other, "version": constraint, "repository": repository or f"file://../{other}"}
+        for other, constraint in needs.items()
     ]
     metadata = {"apiVersion": "v2", "name": name, "version": version, "dependencies": dependencies}
     write({f"{name}/Chart.yaml": json.dumps(metadata), f"{name}/templates/a.yaml": json.dumps(settings(name, k=text))})
