@@ -98,6 +98,20 @@ def parser() -> argparse.ArgumentParser:
         help="also serve load balancers on 127.0.0.1, where their ports are free, so that Lima and WSL forward them",
     )
     p.add_argument(
+        "--local-ca",
+        metavar="DIRECTORY",
+        type=Path,
+        help="CA for the .localhost and .test hosts that have no certificate; created on first use (default: none)",
+    )
+    p.add_argument(
+        "--dev-port",
+        metavar="PORT",
+        type=int,
+        action="append",
+        default=[],
+        help="with --local-ca: serve the HTTPS names of 'ctl dev' on this port of 127.0.0.1, if it is free; repeatable",
+    )
+    p.add_argument(
         "--forwarded-ports-file",
         metavar="FILE",
         type=Path,
@@ -155,6 +169,8 @@ def main() -> None:
     networks = [cidr for flag in (options.service_cidr, options.load_balancer_cidr) for cidr in flag.split(",") if cidr]
     if options.cluster_dns and options.services:
         p.error("--cluster-dns needs --server or --kubeconfig: names come from the apiserver's objects")
+    if not all(0 < port < 1 << 16 for port in options.dev_port):
+        p.error("--dev-port must be between 1 and 65535")
     zone = options.cluster_domain.strip(".").lower()
     dns = ClusterDNS(options.cluster_dns, zone, options.resolv_conf) if options.cluster_dns else None
     require_root("knarr.proxy")
@@ -174,6 +190,8 @@ def main() -> None:
                 lan=options.lan_cidr,
                 host_ports=options.ingress_host_ports,
                 localhost=options.localhost_ports,
+                local_ca=options.local_ca,
+                dev_ports=options.dev_port,
                 forwarded_ports=options.forwarded_ports_file,
                 more_servers=options.apiservers_file,
                 kernel_path=options.kernel_path,

@@ -72,6 +72,8 @@ async def serve(
     host_ports: bool = False,
     forwarded_ports: Path | None = None,
     localhost: bool = False,
+    local_ca: Path | None = None,
+    dev_ports: Sequence[int] = (),
 ) -> None:
     """Run the node's proxy until canceled; then stop accepting, drain, and remove the routes.
 
@@ -93,6 +95,8 @@ async def serve(
         host_ports: also serve ingresses at the host's own addresses, where their ports are free.
         forwarded_ports: the report of a rootless cluster's port forwarder, whose problems become events.
         localhost: also serve load balancers on 127.0.0.1, where their ports are free.
+        local_ca: the directory of the CA for ``.localhost`` and ``.test`` names. It is created when it is needed.
+        dev_ports: the ports of 127.0.0.1 for the HTTPS names of ``ctl dev``, where they are free. Needs ``local_ca``.
     Raises:
         RouteError, AddressInUse, manifests.ManifestError: it cannot start; nothing is left behind.
     """
@@ -123,7 +127,7 @@ async def serve(
                     client = selected or Client(server, tls=tls, field_manager="kube-proxy", more_servers=more_servers)
                     source = _watch_apiserver(
                         client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports,
-                        OfflineAddress(routes), forwarded_ports, localhost,
+                        OfflineAddress(routes), forwarded_ports, localhost, local_ca, dev_ports,
                     )  # fmt: skip
                 try:
                     async with asyncio.TaskGroup() as tasks:
@@ -159,6 +163,8 @@ async def _watch_apiserver(
     offline: OfflineAddress,
     forwarded_ports: Path | None,
     localhost: bool,
+    local_ca: Path | None,
+    dev_ports: Sequence[int],
 ) -> None:
     async with client, asyncio.TaskGroup() as tasks:
         enforcer = Enforcer(client, networks)
@@ -174,6 +180,8 @@ async def _watch_apiserver(
             zone=names.zone,
             host_ports=host_ports,
             localhost=localhost,
+            local_ca=local_ca,
+            dev_ports=dev_ports,
         )
         addresses.on_silent = watch.avoid
         firewall.others[enforcer.table] = watch.renew_policies

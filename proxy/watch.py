@@ -18,11 +18,13 @@ from knarr.containers.leniencies import Leniency
 from knarr.control.api import meta
 from knarr.control.api.cluster.events import REFUSED
 from knarr.control.api.gateway.names import is_gateway_service
+from knarr.control.api.networking.dev_names import ANNOTATION
 from knarr.control.api.networking.hostnames import most_specific
 from knarr.control.client import Client, Informer
 from knarr.control.client.events import EventRecorder
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
+from knarr.network.ranges import Ranges
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy import forwarded
@@ -33,6 +35,7 @@ from knarr.proxy.first_connection import FirstConnections
 from knarr.proxy.hosts import routes
 from knarr.proxy.hosts.lan import LanAddresses
 from knarr.proxy.ingress.addresses import Addresses
+from knarr.proxy.ingress.dev_names import DevNames, ports_left_by
 from knarr.proxy.ingress.plan import is_http_service
 from knarr.proxy.ingress.watch import IngressWatch
 from knarr.proxy.localhost import LocalhostPorts
@@ -71,7 +74,7 @@ class ServiceWatch:
     ``dns`` is the address of the cluster DNS if this node serves it. Once its service has a selector and ready pods,
     they take over. ``addresses`` are the service addresses on the hosts' LAN. ``zone`` is the cluster domain. With
     ``host_ports``, ingresses are also served at the host's own addresses. With ``localhost``, load balancers are also
-    served on 127.0.0.1.
+    served on 127.0.0.1. ``local_ca`` and ``dev_ports`` are those of ``serve``.
     """
 
     def __init__(
@@ -87,7 +90,10 @@ class ServiceWatch:
         zone: str = "cluster.local",
         host_ports: bool = False,
         localhost: bool = False,
+        local_ca: Path | None = None,
+        dev_ports: Sequence[int] = (),
     ) -> None:
+        self._dev_ports = dev_ports
         self._zone, self._has_host_ports = zone, host_ports
         self.silent: Collection[str] = ()
         self.host_addresses: list[str] = []
@@ -106,6 +112,8 @@ class ServiceWatch:
         self._endpoints = Informer(client, Endpoints)
         self._services.add_index("namespace", lambda service: [service.metadata.namespace])
         self._services.add_index("address", lambda service: service.spec.clusterIPs or [service.spec.clusterIP])
+        self._services.add_index("type", lambda service: [service.spec.type])
+        self._services.add_index("named", lambda service: [""] if ANNOTATION in service.metadata.annotations else [])
         self._slices.add_index("service", lambda slice_: [service_of(slice_)])
         self._slices.add_index("address", lambda slice_: {ip for end in slice_.endpoints for ip in end.addresses})
         self._first_connections = FirstConnections(client, node, self.slices_at)
@@ -118,7 +126,9 @@ class ServiceWatch:
         self._health_ports = HealthPorts(report)
         http_addresses = Addresses(plane.redirects, report)
         plane.other_failures = http_addresses.failures
-        self._ingresses = IngressWatch(client, self, http_addresses, self._first_connections.note)
+        self._ingresses = IngressWatch(
+            client, self, http_addresses, self._first_connections.note, str(local_ca or ""), self._dev_names
+        )
         self._dirty: set[str] = set()
         self._wake = asyncio.Event()
 
@@ -201,6 +211,12 @@ class ServiceWatch:
             self._keep_localhost()
             if self._executors.kernel.is_stale:
                 self._wake.set()
+
+    def _dev_names(self) -> DevNames:
+        services, ports = self._services.by_index("named", ""), self._dev_ports
+        if services and (self._localhost is not None or host_access.is_forwarded()):
+            ports = ports_left_by(self._services.by_index("type", "LoadBalancer"), ports)
+        return DevNames(services, ports, self._dns)
 
     def _keep_localhost(self) -> None:
         if self._localhost is not None:
@@ -291,6 +307,10 @@ class ServiceWatch:
     def resolve(self, name: str) -> list[str]:
         """See ``ingress.plan.Directory``."""
         return addresses_of_name(name, self._zone, self)
+
+    def denied_clients(self, address: str, port: int) -> Ranges:
+        """See ``ingress.plan.Directory``."""
+        return self._enforcer.denied_clients(address, port)
 
     def has_namespace(self, namespace: str) -> bool:
         """Whether the namespace has any services."""

@@ -53,6 +53,7 @@ from knarr.ctl.local.state.components import Component, apiserver, components, r
 from knarr.ctl.local.state.encryption import write_encryption
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.local_https import link_local_ca
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.losses import loss_warnings
 from knarr.ctl.local.state.nodes import nodes
@@ -295,6 +296,7 @@ def _ensure_keys(cluster: LocalCluster, report: Reporter, overdue: Set[Path], is
     layout, settings = cluster.layout, cluster.settings
     if not settings.joined:  # otherwise the joined cluster has signed the certificates
         ensure_pki(layout.pki, settings)
+    link_local_ca(layout)
     if renewed := overdue - overdue_files(cluster).keys():
         report(f"renewed {len(renewed)} certificate{'s' if len(renewed) > 1 else ''}")
     if keys := protect(layout.pki):

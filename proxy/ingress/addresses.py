@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from knarr.proxy.ingress.plan import INGRESS_SERVICE, Plan
+from knarr.proxy.ingress.plan import INGRESS_SERVICE, LOCALHOST, Plan
 from knarr.proxy.planning.services import ANY_IPV4, Listener
 from knarr.proxy.userspace.conflicts import Report
 from knarr.proxy.userspace.dataplane import ListenerStatus
@@ -28,11 +28,12 @@ class Addresses:
         return self._errors.keys() <= self._ports.keys()
 
     def assign(self, plan: Plan, host_addresses: Collection[str]) -> Plan:
-        """Return ``plan`` with the ports to listen on. At ``host_addresses``, other programs have precedence."""
+        """Return ``plan`` with the ports to listen on. On the host's addresses, other programs have precedence."""
         listeners = {(entry["router"], entry["address"], entry["port"]): entry for entry in plan.get("listeners", ())}
         for key in self._ports.keys() - listeners.keys():
             self._release(key)
-        self._borrowed = {key for key in listeners if key[1] in host_addresses and _service_of(key) == INGRESS_SERVICE}
+        on_host = {*host_addresses, LOCALHOST}
+        self._borrowed = {key for key in listeners if key[1] in on_host and _service_of(key) == INGRESS_SERVICE}
         self._errors = {key: cause for key, cause in self._errors.items() if key in listeners}
         for key in sorted(listeners.keys() - self._ports.keys()):
             try:

@@ -4,10 +4,13 @@ import logging
 import os
 import ssl
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from weakref import WeakKeyDictionary
 
 from knarr.control.api.networking import hostnames
 from knarr.linux import compat
+from knarr.network.local_domains import is_local_name
+from knarr.proxy.ingress.issuer import Issuer
 
 log = logging.getLogger("knarr.proxy.ingress")
 
@@ -30,12 +33,22 @@ class Certificates:
         self.context.set_alpn_protocols(PROTOCOLS)
         self.context.sni_callback = self._choose
         self._by_pem: dict[str, ssl.SSLContext | None] = {}  # None for one that is not usable
-        self._by_hostname: dict[str, ssl.SSLContext] = {}
+        self._by_hostname: dict[str, ssl.SSLContext | Issuer] = {}
+        self._issuer: Issuer | None = None
 
-    def update(self, certificates: Iterable[Sequence[str]]) -> None:
-        """Serve these certificates, each as a hostname pattern and a PEM with the key. Log an unusable one once."""
+    def update(self, certificates: Iterable[Sequence[str]], local_ca: str = "") -> None:
+        """Serve these certificates, each as a hostname pattern and a PEM with the key. Log an unusable one once.
+
+        A pattern without a PEM gets its certificates from the CA in the directory ``local_ca``, which never changes.
+        """
+        if local_ca and self._issuer is None:
+            self._issuer = Issuer(Path(local_ca), _load)
         previous, self._by_pem, self._by_hostname = self._by_pem, {}, {}
         for pattern, pem in certificates:
+            if not pem:
+                if self._issuer is not None:
+                    self._by_hostname.setdefault(pattern, self._issuer)
+                continue
             if pem not in self._by_pem:
                 self._by_pem[pem] = previous[pem] if pem in previous else _load(pem, pattern)
             if (context := self._by_pem[pem]) is not None:
@@ -43,9 +56,12 @@ class Certificates:
 
     def _choose(self, client: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> int | None:
         """Choose a certificate for the hostname that a client requests; the most specific match wins. Without a match
-        the client gets the first one, so that its error message shows which names exist."""
+        the client gets the first of a user, so that its error message shows which names exist."""
         requested = _server_names[client] = hostnames.normalize(name or "")
-        selected = hostnames.most_specific(self._by_hostname, requested) or next(iter(self._by_hostname.values()), None)
+        selected = hostnames.most_specific(self._by_hostname, requested)
+        if isinstance(selected, Issuer):
+            selected = selected.context_for(requested) if is_local_name(requested) else None
+        selected = selected or next(filter(None, self._by_pem.values()), None)
         if selected is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
         client.context = selected

@@ -115,6 +115,8 @@ class Exchange:
         route = router.route(host, paths.decode(path), request) if router is not None else None
         if router is None or route is None:
             return self._refuse(LocalResponse(404, f"no route matches {host}{path.decode(errors='replace')}"))
+        if route.private is not None and (refusal := self._check_private(route, host)) is not None:
+            return self._refuse(refusal)
         destination = route.pick()
         self._name, self._filters = destination.target, destination.filters
         if self._filters and (response := self._filter_request()) is not None:
@@ -126,6 +128,14 @@ class Exchange:
             timeout_response = LocalResponse(504, f"{self._name} did not respond within {route.timeout_s:g} s")
             self._timeout = asyncio.get_running_loop().call_later(route.timeout_s, self._fail, timeout_response)
         return self._authorize(router, route, host, path) if router.has_restrictions else self._choose()
+
+    def _check_private(self, route: Route, host: str) -> LocalResponse | None:
+        """The response for a client that may not use a private route."""
+        if not self.client.listener.is_private or not self.client.address:
+            return LocalResponse(403, f"{host} is served only to its own host and its pods")
+        if route.is_closed_to(self.client.address):
+            return LocalResponse(403, f"a network policy denies {self.client.address} access to {host}")
+        return None
 
     def _normalize_path(self) -> bytes:
         """Give the request its normalized path, and return that. Raises InvalidPath."""

@@ -13,7 +13,7 @@ from knarr.control.api.gateway.precedence import backend_protocol, host_pattern,
 from knarr.control.api.gateway.references import Cluster, covers
 from knarr.control.api.gateway.routes import Backend, Route, Rule, attach_routes, parse_duration
 from knarr.control.api.networking.precedence import find_port
-from knarr.proxy.ingress.plan import Plan, Planner, is_http_service, pem_of
+from knarr.proxy.ingress.plan import AUTOMATIC, Plan, Planner, dns_names, is_http_service, pem_of
 
 
 def add_gateways(planner: Planner, cluster: Cluster) -> None:
@@ -39,29 +39,18 @@ def _add_gateway(planner: Planner, cluster: Cluster, gateway: Gateway, routes: S
         # A listener that is not served keeps its hostname, so that a less specific one does not get its requests.
         hosts: dict[str, list[Plan]] = {host_pattern(listener.hostname): [] for listener in listeners}
         hosts |= {host_pattern(listener.hostname): _routes(planner, listener, routes) for listener in served}
-        certificates = [pair for listener in served for pair in _certificates(listener, cluster)]
-        router = {"tls": served[0].protocol == "HTTPS", "hosts": hosts, "certificates": certificates}
+        is_tls = served[0].protocol == "HTTPS"
+        certificates = [pair for listener in served for pair in _certificates(listener, cluster)] if is_tls else []
+        router = {"tls": is_tls, "hosts": hosts, "certificates": certificates}
         planner.add_router(service, port, router)
 
 
 def _certificates(listener: Listener, cluster: Cluster) -> Iterator[list[str]]:
     """A listener's first certificate is its default. Of several, each is also used for the names that it has."""
     pems = [pem_of(secret) for key in listener.secrets if (secret := cluster.get("secrets", key)) is not None]
-    if pems:
-        yield [host_pattern(listener.hostname), pems[0]]
+    yield [host_pattern(listener.hostname), pems[0] if pems else AUTOMATIC]
     if len(pems) > 1:
-        yield from ([name, pem] for pem in pems for name in _dns_names(pem) if covers(listener.hostname, name))
-
-
-def _dns_names(pem: str) -> list[str]:
-    from cryptography import x509
-
-    try:
-        extensions = x509.load_pem_x509_certificate(pem.encode()).extensions
-        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
-        return []
-    return [name.lower() for name in names.get_values_for_type(x509.DNSName)]
+        yield from ([name, pem] for pem in pems for name in dns_names(pem) if covers(listener.hostname, name))
 
 
 def _routes(planner: Planner, listener: Listener, routes: Sequence[Route]) -> list[Plan]:

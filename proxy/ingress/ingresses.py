@@ -3,7 +3,7 @@
 ``knarr.control.api.networking.precedence`` defines the order of the routes.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from knarr.control.api import meta
 from knarr.control.api.networking.hostnames import patterns_of
@@ -16,9 +16,10 @@ from knarr.control.api.networking.precedence import (
     ordered_paths,
     served_ingresses,
 )
+from knarr.network.local_domains import is_local_pattern
 from knarr.protos.k8s.core_v1_pb2 import Secret, Service, ServicePort
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressClass
-from knarr.proxy.ingress.plan import INGRESS_SERVICE, Plan, Planner, is_http_service, pem_of
+from knarr.proxy.ingress.plan import AUTOMATIC, INGRESS_SERVICE, Plan, Planner, dns_names, is_http_service, pem_of
 
 HTTPS = "https"
 """The name of the service port for TLS; all other ports are for plain HTTP."""
@@ -45,6 +46,8 @@ def add_ingresses(
             target = _target(planner, default, default.spec.defaultBackend)
             routes.append({"backends": [{"target": target}], "access": access[meta.key(default)]})
         certificates = [pair for ingress in served for pair in _certificates(ingress, secrets)] if is_tls else []
+        if is_tls and planner.local_ca:
+            certificates += [[host, AUTOMATIC] for host in _hosts_without_certificate(served, certificates, secrets)]
         router = {"tls": is_tls, "hosts": {"": routes}, "certificates": certificates}
         planner.add_router(service, port, router, planner.directory.host_addresses)
 
@@ -104,3 +107,24 @@ def _certificates(ingress: Ingress, secrets: Mapping[str, Secret]) -> Iterator[l
     for entry in ingress.spec.tls:
         if (secret := secrets.get(f"{ingress.metadata.namespace}/{entry.secretName}")) is not None:
             yield from ([host.lower(), pem_of(secret)] for host in entry.hosts or [""])
+
+
+def _hosts_without_certificate(
+    ingresses: Sequence[Ingress], certificates: Sequence[Sequence[str]], secrets: Mapping[str, Secret]
+) -> list[str]:
+    """The local hosts for which no user has provided a certificate.
+
+    A certificate counts if ``spec.tls`` assigns it to the host. So does the one that clients get by default, if it is
+    that of the host's own Ingress or is valid for the host.
+    """
+    hosts = []
+    for ingress in ingresses:
+        names = {rule.host for rule in ingress.spec.rules} | {host for tls in ingress.spec.tls for host in tls.hosts}
+        local = sorted(name.lower() for name in names if is_local_pattern(name))
+        if local and all(pattern for pattern, _ in _certificates(ingress, secrets)):
+            hosts += local
+    covered = {pattern for pattern, _ in certificates if pattern}
+    if hosts and certificates:
+        default = next((pem for pattern, pem in certificates if not pattern), certificates[0][1])
+        covered.update(dns_names(default))
+    return [host for host in dict.fromkeys(hosts) if covered.isdisjoint(patterns_of(host))]

@@ -2,16 +2,18 @@
 
 ``ingresses.py`` and ``gateways.py`` add to a ``Planner``. Its result is JSON::
 
-    {"listeners": [{"address", "port", "router", "sources": [CIDR]}],
+    {"listeners": [{"address", "port", "router", "sources": [CIDR], "private"}],
      "routers": {name: {"port", "tls", "hosts": {pattern: [route]}, "certificates": [[pattern, PEM]]}},
-     "targets": {name: {"backends": [[address, port]], "policy", "affinity_s", "protocol"}}}
+     "targets": {name: {"backends": [[address, port]], "policy", "affinity_s", "protocol"}},
+     "local_ca": directory}
 
-    route = {"hostname": pattern, "match", "backends": [{"target", "weight", "filters"}], "access", "timeout_s"}
+    route = {"hostname": pattern, "match", "backends": [{"target", "weight", "filters"}], "access", "timeout_s",
+             "private": {"closed_to": [[first, last]]}}
 
 A router serves one port of a Service, at all of its addresses. ``knarr.control.api.networking.hostnames`` defines the
 patterns. ``match`` has the form of the Gateway API's ``HTTPRouteMatch``, with the further path type
 ``RegularExpressionPrefix``. ``filters.py`` describes the filters, and ``access.py`` the access rules. Only ``backends``
-is required in a route.
+is required in a route. A private route is served only on loopback and on private listeners; see ``dev_names.py``.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -22,12 +24,16 @@ from knarr.control.api.gateway.names import is_gateway_service
 from knarr.control.api.networking.ingress import NAME, NAMESPACE
 from knarr.control.api.networking.precedence import H2C, find_port
 from knarr.linux.host_access import shift_port
+from knarr.network.ranges import Ranges
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.planning.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
 from knarr.proxy.userspace.sockets import is_host_local
 
 INGRESS_SERVICE = f"{NAMESPACE}/{NAME}"
+LOCALHOST = "127.0.0.1"
+AUTOMATIC = ""
+"""In place of a PEM: the local CA issues a certificate for the name that a client asks for."""
 
 Plan = dict[str, Any]
 
@@ -55,6 +61,9 @@ class Directory(Protocol):
     def endpoints(self, key: str) -> Endpoints | None:
         """The endpoints of a service that has no slices."""
 
+    def denied_clients(self, address: str, port: int) -> Ranges:
+        """The clients that network policies keep from a TCP port of a pod."""
+
 
 def is_http_service(service: Service) -> bool:
     """Whether the HTTP server listens on the addresses of this Service, instead of the layer-4 proxy."""
@@ -66,28 +75,49 @@ def pem_of(secret: Secret) -> str:
     return (secret.data.get("tls.crt", b"") + b"\n" + secret.data.get("tls.key", b"")).decode(errors="replace")
 
 
+def dns_names(pem: str) -> list[str]:
+    """The hostname patterns of a certificate."""
+    from cryptography import x509
+
+    try:
+        extensions = x509.load_pem_x509_certificate(pem.encode()).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.InvalidVersion):
+        return []
+    return [name.lower() for name in names.get_values_for_type(x509.DNSName)]
+
+
 class Planner:
     """Collects the routers and the targets of a plan."""
 
-    def __init__(self, directory: Directory, lowest_port: int = 0) -> None:
-        """The host shifts the ports below ``lowest_port``. Its URLs with the shifted ports also work in pods."""
-        self.directory, self._lowest_port = directory, lowest_port
+    def __init__(self, directory: Directory, lowest_port: int = 0, local_ca: str = "") -> None:
+        """The host shifts the ports below ``lowest_port``. Its URLs with the shifted ports also work in pods.
+
+        ``local_ca`` is the directory of the local CA, if there is one.
+        """
+        self.directory, self.lowest_port, self.local_ca = directory, lowest_port, local_ca
         self._listeners: list[Plan] = []
-        self._routers: dict[str, Plan] = {}
-        self._targets: dict[str, Plan] = {}
+        self.routers: dict[str, Plan] = {}
+        self.targets: dict[str, Plan] = {}
         self.hostnames: dict[str, str] = {}
         """For the cluster DNS: the cluster IP at which each hostname pattern of a route is served."""
 
     def result(self) -> Plan:
         """The plan. It is empty if there is nothing to serve."""
-        if not self._routers:
+        if not self.routers:
             return {}
-        return {"listeners": self._listeners, "routers": self._routers, "targets": self._targets}
+        plan: Plan = {"listeners": self._listeners, "routers": self.routers, "targets": self.targets}
+        return plan | ({"local_ca": self.local_ca} if self.local_ca else {})
+
+    def add_listener(self, router: str, address: str, port: int, is_private: bool = False) -> None:
+        """Serve a router at one more address, unless something is served there already."""
+        if all((entry["address"], entry["port"]) != (address, port) for entry in self._listeners):
+            self._listeners.append({"address": address, "port": port, "router": router, "private": is_private})
 
     def add_router(self, service: Service, port: ServicePort, router: Plan, more_addresses: Iterable[str] = ()) -> None:
         """Serve ``router`` at all addresses of a service port, and at ``more_addresses``."""
         name = f"{meta.key(service)}:{port.port}"
-        self._routers[name] = {"port": port.port, **router}
+        self.routers[name] = {"port": port.port, **router}
         addresses = [
             (listener.address, listener.port, listener.sources)
             for listener in plan_listeners(service, ())
@@ -97,7 +127,7 @@ class Planner:
         hosts = router["hosts"].items()
         if hostnames := {route.get("hostname") or host for host, routes in hosts for route in routes} - {""}:
             self.hostnames = dict.fromkeys(hostnames, service.spec.clusterIP) | self.hostnames
-            shifted = shift_port(port.port, self._lowest_port)
+            shifted = shift_port(port.port, self.lowest_port)
             if all(other.port != shifted for other in service.spec.ports):
                 addresses.append((service.spec.clusterIP, shifted, ()))
         self._listeners += [
@@ -111,8 +141,8 @@ class Planner:
         ``protocol`` is that of ``upstream.Address``; by default the port's ``appProtocol`` decides.
         """
         name = f"{key}:{port} ({protocol})" if protocol else f"{key}:{port}"
-        if name not in self._targets:
-            self._targets[name] = self._describe_target(key, port, protocol)
+        if name not in self.targets:
+            self.targets[name] = self._describe_target(key, port, protocol)
         return name
 
     def _describe_target(self, key: str, requested: int | str, protocol: str) -> Plan:

@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from knarr.control.api.networking import hostnames
+from knarr.network import ranges
 from knarr.proxy.ingress import paths
 from knarr.proxy.ingress.access import Access
 from knarr.proxy.ingress.filters import Filter, make_filter
@@ -39,6 +40,7 @@ class Route:
     def __init__(self, entry: Mapping[str, Any], access: Access | None = None) -> None:
         match = entry.get("match", {})
         self.access = access
+        self.private: Mapping[str, Any] | None = entry.get("private")
         self.timeout_s: float = entry.get("timeout_s", 0)
         self.matches_path = _path_test(match.get("path"))
         self._method: bytes = match.get("method", "").encode()
@@ -54,6 +56,10 @@ class Route:
             )
             for backend in entry["backends"]
         ]
+
+    def is_closed_to(self, client: str) -> bool:
+        """Whether network policies keep the client at an IPv4 address from this private route."""
+        return self.private is not None and ranges.contains(self.private["closed_to"], ranges.number(client))
 
     def matches_conditions(self, request: Request) -> bool:
         """Whether the method, the headers and the query of a request match."""

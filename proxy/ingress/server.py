@@ -69,12 +69,13 @@ class Listeners:
         secure = [name for name, router in routers.items() if router.get("tls")]
         self._certificates = {name: self._certificates.get(name) or Certificates() for name in secure}
         for name, certificates in self._certificates.items():
-            certificates.update(routers[name]["certificates"])
+            certificates.update(routers[name]["certificates"], plan.get("local_ca", ""))
         self._desired, self._is_shared = set(), plan.get("shared", False)
         for entry in plan["listeners"]:
             name = entry["router"]
             scheme = b"https" if name in self._certificates else b"http"
-            listener = Listener(name, scheme, routers[name]["port"], tuple(entry.get("sources", ())))
+            is_private = entry.get("private") or entry["address"] == "127.0.0.1"
+            listener = Listener(name, scheme, routers[name]["port"], tuple(entry.get("sources", ())), is_private)
             self._desired.add((entry["address"], entry["port"], listener))
 
     async def reconcile(self) -> bool:

@@ -41,6 +41,8 @@ class Listener(NamedTuple):
     """The port of the Service, which differs from the socket's for a node port."""
     sources: tuple[str, ...] = ()
     """The CIDRs of the clients that may connect; empty for all."""
+    is_private: bool = False
+    """Whether only this host and its pods can reach it."""
 
     def admits(self, client: str) -> bool:
         """Whether a client at this address may connect."""

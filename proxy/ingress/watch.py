@@ -19,6 +19,7 @@ from knarr.linux.host_access import lowest_host_port
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Secret
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 from knarr.proxy.ingress.addresses import Addresses
+from knarr.proxy.ingress.dev_names import DevNames, add_dev_names
 from knarr.proxy.ingress.gateways import add_gateways
 from knarr.proxy.ingress.ingresses import add_ingresses
 from knarr.proxy.ingress.plan import Directory, Plan, Planner
@@ -53,8 +54,14 @@ class IngressWatch:
         directory: Directory,
         addresses: Addresses,
         on_first: Callable[[str], None] = lambda address: None,
+        local_ca: str = "",
+        dev_names: Callable[[], DevNames] = DevNames,
     ) -> None:
-        """``on_first`` is called with the address of a backend that has received its first connection."""
+        """``on_first`` is called with the address of a backend that has received its first connection.
+
+        ``local_ca`` is the directory of the local CA, and ``dev_names`` returns what ``ctl dev`` currently asks for.
+        """
+        self._local_ca, self._dev_names = local_ca, dev_names
         self._client, self._directory, self._addresses, self._on_first = client, directory, addresses, on_first
         self._ingresses, self._classes = Informer(client, Ingress), Informer(client, IngressClass)
         self._gateway_api = CustomInformers(client, names.RESOURCES, self.wake)
@@ -89,7 +96,7 @@ class IngressWatch:
             tasks.create_task(self._ingresses.run(), name="ingresses")
             tasks.create_task(self._follow_gateways(), name="gateways")
             await self._ingresses.synced()
-            while not (self._ingresses.list() or self._has_gateways.is_set()):
+            while not (self._ingresses.list() or self._has_gateways.is_set() or self._dev_names().services):
                 await self._wait_for_change()
             tasks.create_task(self._classes.run(), name="ingress classes")
             await self._classes.synced()
@@ -112,9 +119,10 @@ class IngressWatch:
         if selects_namespaces(gateways):
             scopes.add((Namespace, "", ""))
         await self._update_watches(scopes, tasks)
-        planner = Planner(self._directory, lowest_host_port())
+        planner = Planner(self._directory, lowest_host_port(), self._local_ca)
         add_ingresses(planner, ingresses, classes, self._watched["secrets"])
         add_gateways(planner, self)
+        add_dev_names(planner, self._dev_names())
         self.hostnames = planner.hostnames
         return planner.result()
 

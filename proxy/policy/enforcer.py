@@ -101,6 +101,15 @@ class Enforcer:
             self._blocked_clients[service] = closed
         return guarded
 
+    def denied_clients(self, address: str, port: int) -> ranges.Ranges:
+        """Return the clients that policies keep from a TCP port of a pod."""
+        if self._isolation is None:
+            return ranges.EMPTY
+        try:
+            return self._isolation.denied_clients(ranges.number(address), "TCP", port)
+        except OSError:  # a name, or an IPv6 address
+            return ranges.EMPTY
+
     @property
     def table(self) -> str:
         """The name of the packet filter's table."""

@@ -8,6 +8,7 @@ from knarr.control.api import meta
 from knarr.control.api.gateway import fields, names
 from knarr.control.api.gateway.references import Cluster, Problem, Reference, check_grant
 from knarr.control.api.networking.ingress import certificate_problem
+from knarr.network.local_domains import is_local_pattern
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -155,7 +156,10 @@ def _resolve_listener(spec: Mapping[str, Any], namespace: str, cluster: Cluster)
 def _resolve_certificates(
     listener: Listener, refs: Sequence[Mapping[str, Any]], namespace: str, cluster: Cluster
 ) -> None:
-    problems = [] if refs else [Problem("InvalidCertificateRef", "an HTTPS listener needs tls.certificateRefs")]
+    problems = []
+    if not refs and not is_local_pattern(listener.hostname):  # otherwise the local CA issues a certificate
+        message = "an HTTPS listener needs tls.certificateRefs, or a hostname that ends in .localhost or .test"
+        problems.append(Problem("InvalidCertificateRef", message))
     for ref in refs:
         secret = Reference.parse(ref, namespace, "Secret")
         if secret.full_kind != "Secret":

@@ -12,6 +12,7 @@ from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.state import mirror, upstream_flags
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER
+from knarr.ctl.local.state.local_https import dev_ports
 from knarr.ctl.local.state.node_specs import spec_of
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.ctl.local.state.settings import Settings, store_of
@@ -347,6 +348,8 @@ def proxy(cluster: LocalCluster) -> Component:
         f"--service-cidr={settings.service_cidr}",
         f"--load-balancer-cidr={settings.load_balancer_cidr}",
         f"--cluster-dns={settings.cluster_dns}",
+        f"--local-ca={cluster.layout.local_ca}",
+        *(f"--dev-port={port}" for port in dev_ports(settings)),
     ]
     if settings.lan:
         argv.append(f"--lan-cidr={settings.lan}")

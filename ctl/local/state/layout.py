@@ -121,6 +121,11 @@ class Layout:
         return self.state_dir / "pki"
 
     @property
+    def local_ca(self) -> Path:
+        """A link to the user's CA for .localhost and .test names, which outlives the cluster."""
+        return self.pki / "local-ca"
+
+    @property
     def signing_key(self) -> Path:
         """The key that signs the tokens of service accounts."""
         return self.pki / "service-account.key"

@@ -1,0 +1,48 @@
+"""Where a cluster finds the user's local CA, and on which ports it serves the HTTPS names of ``ctl dev``.
+
+The CA is outside of the state directory, so that a browser that trusts it also trusts the next cluster. The cluster has
+a link to it, because the proxy may be started without the user's environment, as it is at boot.
+"""
+
+import os
+from pathlib import Path
+
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
+
+HTTPS_PORT, SPARE_PORT = 443, 21443
+
+
+def dev_ports(settings: Settings) -> list[int]:
+    """The ports on loopback, the preferred one first. Additional clusters leave 443 alone. Pure."""
+    spare = SPARE_PORT + settings.port_offset % 40_000  # an offset may be larger than the ports that are left
+    return [spare] if settings.port_offset else [HTTPS_PORT, spare]
+
+
+def user_directory() -> Path:
+    """The directory for the user's CA and for the record of ``ctl trust``. It may not exist yet."""
+    base = Path(os.environ.get("XDG_STATE_HOME", ""))
+    if not base.is_absolute():
+        base = Path(os.path.expanduser("~/.local/state")).absolute()  # noqa: PTH111 - Path may raise
+    return base / "knarr" / "https"
+
+
+def ca_directory(layout: Layout) -> Path:
+    """The directory of the CA that a cluster uses, or will use once it is started. It may not exist yet."""
+    try:
+        return layout.local_ca.readlink()
+    except OSError:
+        return user_directory() / "ca"
+
+
+def link_local_ca(layout: Layout) -> None:
+    """Link the cluster to the user's CA, unless it has one. The first process that needs it creates it.
+
+    Raises OSError.
+    """
+    target = user_directory() / "ca"
+    if os.path.exists(layout.local_ca):  # noqa: PTH110 - it raises no PermissionError
+        return
+    if not layout.local_ca.is_symlink() or layout.local_ca.readlink() != target:
+        layout.local_ca.unlink(missing_ok=True)
+        layout.local_ca.symlink_to(target)
