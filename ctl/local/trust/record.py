@@ -1,0 +1,69 @@
+"""The record of what ``ctl trust`` has added. An entry is written before its change, and removed after its undo."""
+
+import json
+import ssl
+from collections.abc import Sequence
+from hashlib import sha256
+from pathlib import Path
+from typing import NamedTuple
+
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.local.state.local_https import user_directory
+from knarr.storage.files import make_directory, replace_file
+
+VERSION = 1
+BROWSER, SYSTEM = "browsers", "system"
+
+
+class Entry(NamedTuple):
+    """A certificate in a store. ``is_complete``: the store has accepted it."""
+
+    kind: str
+    directory: str
+    fingerprint: str
+    is_complete: bool = False
+
+
+def fingerprint_of(pem: str) -> str:
+    """The SHA-256 of a certificate; empty if the text is not exactly one. Pure."""
+    try:
+        return sha256(ssl.PEM_cert_to_DER_cert(pem)).hexdigest() if pem.count("-----BEGIN") == 1 else ""
+    except ValueError:
+        return ""
+
+
+def record_path() -> Path:
+    """The file of the record. It may not exist."""
+    return user_directory() / "trust.json"
+
+
+def read_record() -> list[Entry]:
+    """The entries. Raises CtlError."""
+    path = record_path()
+    try:
+        stored = json.loads(path.read_bytes())
+        if stored["version"] > VERSION:
+            fail(f"a newer version of knarr has written {path}: upgrade knarr")
+        return [
+            Entry(str(item["kind"]), str(item["directory"]), str(item["fingerprint"]), bool(item["is_complete"]))
+            for item in stored["entries"]
+        ]
+    except FileNotFoundError:
+        return []
+    except (OSError, ValueError, LookupError, TypeError) as err:
+        fail(f"cannot read {path} ({err}): remove the 'knarr local CA' from your stores by hand, and delete that file")
+
+
+def write_record(entries: Sequence[Entry]) -> None:
+    """Replace the entries. Raises OSError."""
+    path = record_path()
+    if not entries:
+        return path.unlink(missing_ok=True)
+    make_directory(path.parent, 0o700)
+    stored = {"version": VERSION, "entries": [entry._asdict() for entry in entries]}
+    return replace_file(path, json.dumps(stored, indent=2) + "\n", 0o600, shared=True)
+
+
+def is_trusted(pem: str) -> bool:
+    """Whether ``ctl trust`` has added a certificate to any store. Raises CtlError."""
+    return any(entry.is_complete and entry.fingerprint == fingerprint_of(pem) for entry in read_record())
