@@ -233,6 +233,7 @@ def _take_down(
     from knarr.ctl.dev.display.web_status import WebStatus
     from knarr.ctl.dev.plan.placement import ENGINE, PODS
     from knarr.ctl.dev.targets.existing import find_engine, find_project
+    from knarr.ctl.dev.targets.https import delete_aliases
     from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
     from knarr.ctl.projects.watch.images import Images
 
@@ -240,6 +241,8 @@ def _take_down(
     WebStatus(client, objects.project, origin.namespace).delete()  # of a command that was killed
     engine = find_engine(context, origin)
     was_on_engine = engine and place != PODS and engine.remove_all(find_project(selection), with_claims)
+    if place != PODS:
+        run_blocking(delete_aliases(client, objects.project))
     uninstall_releases = partial(uninstall, client, objects, context.layout.kubeconfig)
     was_on_pods = place != ENGINE and run_blocking(objects.delete_all(with_claims, uninstall_releases))
     if not was_on_engine and not was_on_pods:

@@ -14,6 +14,7 @@ def url(
     context: Context,
     words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="[TYPE/]NAME"),
     every: bool = cli.option("--all", help="Print the URLs of all listeners, hostnames, paths and ports."),
+    https: bool = cli.option("--https", help="Print the HTTPS URL that 'ctl dev' has given the service NAME."),
     timeout: str = cli.option(
         "--timeout", default="15s", metavar="TIME", help="How long to wait until it is ready; default 15s."
     ),
@@ -26,6 +27,10 @@ def url(
     port on 127.0.0.1 for a ClusterIP Service, which stays open after the command exits.
     """
     timeout_s = parse_duration(timeout)
+    if https:
+        from knarr.ctl.url.dev_names import https_urls
+
+        return cli.echo("\n".join(run_blocking(https_urls(context, "/".join(words), every, timeout_s))))
     if len(words) == 1 and "/" not in words[0]:
         words = [run_blocking(find_type(context, words[0])), words[0]]
     kind, _, name = "/".join(words).partition("/")
@@ -37,3 +42,4 @@ def url(
         cli.echo(text)
     for note in dict.fromkeys(note for item in urls for note in item.notes()):
         cli.echo(note, err=True)
+    return None

@@ -9,14 +9,17 @@ from knarr.ctl.dev.project.documents import WEBHOOK_KINDS, Key, key_of
 ROUTES = ("Ingress", "HTTPRoute", "GRPCRoute")
 
 
-def exposed_objects(documents: Sequence[Document]) -> Iterator[Document]:
-    """The objects that are meant for clients outside the cluster; if there are none, the Services with an address."""
+def tcp_services(documents: Sequence[Document]) -> list[Document]:
+    """The Services with a TCP port, apart from those of webhooks."""
     services = [item for item in documents if item["kind"] == "Service" and (item.get("spec") or {}).get("ports")]
     webhooks = {*_webhook_services(documents)}  # only the API server calls these
     services = [item for item in services if key_of(item) not in webhooks]
-    services = [
-        item for item in services if any(port.get("protocol", "TCP") == "TCP" for port in item["spec"]["ports"])
-    ]
+    return [item for item in services if any(port.get("protocol", "TCP") == "TCP" for port in item["spec"]["ports"])]
+
+
+def exposed_objects(documents: Sequence[Document]) -> Iterator[Document]:
+    """The objects that are meant for clients outside the cluster; if there are none, the Services with an address."""
+    services = tcp_services(documents)
     external = [item for item in services if item["spec"].get("type") in ("LoadBalancer", "NodePort")]
     external += [item for item in documents if item["kind"] in ROUTES]
     local = [item for item in services if key_of(item).name.endswith(LOCAL_SUFFIX) and item not in external]

@@ -54,6 +54,8 @@ class ServiceStatus:
     error: str = ""
     """Why it has failed, or what it waits for."""
     urls: Sequence[str] = ()
+    untrusted_urls: Sequence[str] = ()
+    """Those of ``urls`` whose certificates a browser would reject."""
     pods: Sequence[str] = ()
     build: Build = field(default_factory=Build)
     has_build: bool = False
@@ -70,9 +72,11 @@ class ServiceStatus:
     @property
     def url(self) -> str:
         """The URL that a user most likely wants: one for a browser, and with a hostname if there is one."""
-        return min(
-            self.urls, key=lambda url: (not url.startswith("http"), bool(re.search(r"//[\d[]", url))), default=""
-        )
+
+        def rank(url: str) -> tuple[bool, ...]:
+            return not url.startswith("http"), url in self.untrusted_urls, bool(re.search(r"//[\d[]", url))
+
+        return min(self.urls, key=rank, default="")
 
     @property
     def is_settled(self) -> bool:

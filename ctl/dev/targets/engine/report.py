@@ -6,10 +6,11 @@ Ports are looked up in the kernel's tables, because a debugger would take a test
 
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from knarr.control.client import Client as Cluster
 from knarr.control.insight.docker_subject import Container as Inspected
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker import why
@@ -18,9 +19,13 @@ from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.client.urls.container import published_targets
 from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.reach import Shell, Unreachable
+from knarr.ctl.dev.plan.https_names import label_ports
+from knarr.ctl.dev.project.documents import Key
 from knarr.ctl.dev.targets.engine.service import EngineService
+from knarr.ctl.dev.targets.https import HttpsNames
 from knarr.ctl.dev.targets.status import CHECK_S, STABLE_S, STARTUP_S, URL_TIMEOUT_S, State
 from knarr.ctl.projects.engine.containers import Container
+from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 
 FIRST_RUN_S = 1.0
@@ -63,21 +68,33 @@ def report_failure(service: EngineService, problem: str, advice: str = "") -> No
 class Reporter:
     """Updates the records of services from their containers. The methods raise CtlError."""
 
-    def __init__(self, context: Context, client: Client) -> None:
+    def __init__(self, context: Context, client: Client, cluster: Cluster) -> None:
         self._client = client
+        self._https = HttpsNames(context, cluster)
+        self._plain_urls: dict[str, list[str]] = {}
+        self._aliases: dict[str, Key] = {}
+        """Both by the name of the service."""
+        self._labels: set[str] = set()
         self._report_dir = forwarder_report_dir(context.layout.state_dir)
+
+    def keep_only(self, services: Collection[str]) -> None:
+        """Remove the HTTPS names of the services that the project no longer defines."""
+        self._labels = {*map(object_name, services)}
+        self._https.keep_containers(services)
 
     def check(self, service: EngineService, containers: Sequence[Container], replicas: int, is_outdated: bool) -> None:
         """Update the state of a service, and print a change. If it ``is_outdated``, it is not called ready."""
         summary = [(container.id, container.summary["State"]) for container in containers]
         is_known = service.is_settled or service.has_failed
         if is_known and summary == service.summary and time.monotonic() < service.next_check:
-            return
+            return self._announce_https(service)
         service.summary, service.next_check = summary, time.monotonic() + CHECK_S
         with suppress(DaemonError):  # a container was removed meanwhile
             service.observe([why.inspect(self._client, container.id) for container in containers])
             self._update_state(service, replicas, is_outdated)
         self._announce_urls(service)
+        self._name_container(service)
+        return self._announce_https(service)
 
     def _update_state(self, service: EngineService, replicas: int, is_outdated: bool) -> None:
         states = [state_of(item, service.is_task, service.last_run_s) for item in service.inspected]
@@ -115,7 +132,24 @@ class Reporter:
                 except Unreachable as err:
                     if container.uptime_s > URL_TIMEOUT_S:
                         warn(f"service {service.name} is not reachable from this shell: {err}")
-        for url in (url for url in urls if url not in service.urls):
+        for url in (url for url in urls if url not in self._plain_urls.get(service.name, ())):
             report_progress(f"service {service.name}: {url}")
         if urls or service.is_settled or service.has_failed:
-            service.urls = urls
+            self._plain_urls[service.name] = urls
+
+    def _name_container(self, service: EngineService) -> None:
+        """The first running container gets the requests for the service's HTTPS names."""
+        container = next((item for item in service.inspected if item.is_running), None)
+        networks = container.details["NetworkSettings"]["Networks"] if container else None
+        address = next(filter(None, (network["IPAddress"] for network in (networks or {}).values())), "")
+        if container and address:
+            schemes = [(port, target.scheme) for port, target in published_targets(container.details).items()]
+            ports = label_ports(service.name, schemes, self._labels - {object_name(service.name)})
+            if ports or service.name in self._aliases:
+                self._aliases[service.name] = self._https.expect_container(service.name, address, ports)
+
+    def _announce_https(self, service: EngineService) -> None:
+        plain, alias = self._plain_urls.get(service.name, ()), self._aliases.get(service.name)
+        keys = [alias] if alias and plain else []
+        self._https.poll(dict.fromkeys(keys, f"service {service.name}"))
+        self._https.add_urls(service, plain, keys)

@@ -67,7 +67,7 @@ class Engine(Containers):
         super().__init__(context, resources.client, self._replan, logs)
         self.extension = Extension()
         self._cluster, self._resources, self._request, self._loop = cluster, resources, request, loop
-        self._reporter = Reporter(context, resources.client)
+        self._reporter = Reporter(context, resources.client, cluster)
         self._services: dict[str, EngineService] = {}
         self._steps: dict[str, _Step] = {}
         self._deployed: Plan | None = None
@@ -103,6 +103,7 @@ class Engine(Containers):
             self._finish_steps()
             self._find_stale()
             self._resources.remove_containers(project, kept=self._plan.defined_services)
+            self._reporter.keep_only(self._plan.defined_services)
             LabeledUp(self._resources, project, {}).create_resources()
             self._services = {name: self._services[name] for name in project.services}
             self._steps = {name: step for name, step in self._steps.items() if name in project.services}

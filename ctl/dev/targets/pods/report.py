@@ -84,7 +84,7 @@ class Reporter:
     def __init__(self, context: Context, client: Client, pods: Pods, runtimes: Sequence[str] = ()) -> None:
         """``runtimes`` are the CRI endpoints of this host's nodes."""
         self._client, self._pods, self._runtimes = client, pods, runtimes
-        self._urls = Urls(context)
+        self._urls = Urls(context, client)
         self._services: dict[str, PodService] = {}
         """By revision."""
         self._one_shots: Collection[str] = ()
@@ -122,15 +122,17 @@ class Reporter:
         for service in self._services.values():
             if not service.is_on_hold:
                 self._check(service, is_outdated=service.name in outdated)
+        health = self._assess_health(is_outdated=bool(outdated))
         if self._urls.is_due:
-            self._urls.announce(self._assess_health(is_outdated=bool(outdated)))
+            self._urls.announce(health)
+        self._urls.announce_https(health.ready_pods)
 
     def statuses(self) -> list[PodService]:
         """The record of each workload, with its current pods and URLs."""
         for revision, service in self._services.items():
             pods = self._pods.of_revision(revision)
             service.pods = sorted(map(meta.key, pods))
-            service.urls = self._urls.of_workload(service.name, pods)
+            self._urls.add_to(service, pods)
         return [*self._services.values()]
 
     def _assess_health(self, is_outdated: bool) -> Health:

@@ -7,12 +7,14 @@ from copy import copy
 from typing import NamedTuple
 
 from knarr.control.api.serialization.documents import Document
-from knarr.control.client import errors
+from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.lookup import object_urls
 from knarr.ctl.dev.plan.exposure import ROUTES, exposed_objects
+from knarr.ctl.dev.plan.https_names import web_ports
 from knarr.ctl.dev.project.documents import Key, key_of
-from knarr.ctl.dev.targets.status import CHECK_S, URL_TIMEOUT_S
+from knarr.ctl.dev.targets.https import HttpsNames
+from knarr.ctl.dev.targets.status import CHECK_S, URL_TIMEOUT_S, ServiceStatus
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.progress import report_progress
 from knarr.protos.k8s.core_v1_pb2 import Pod
@@ -33,10 +35,12 @@ class Health(NamedTuple):
 
 
 class Urls:
-    """The URLs of the exposed objects. ``announce`` raises ApiError."""
+    """The URLs of the exposed objects, and the HTTPS names of all Services. ``announce`` raises ApiError."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, client: Client) -> None:
         self._context = context
+        self._https = HttpsNames(context, client)
+        self._services: dict[Key, Document] = {}
         self._exposed: dict[Key, Document] = {}
         self._unannounced: dict[Key, float | None] = {}
         """The objects whose URLs are still to be printed, and when to stop waiting for them."""
@@ -53,12 +57,22 @@ class Urls:
         exposed = {key_of(document): document for document in exposed_objects(documents)}
         changed = [key for key in exposed if key in self._unannounced or exposed[key] != self._exposed.get(key)]
         self._exposed, self._unannounced = exposed, dict.fromkeys(changed)
+        ports = web_ports(documents)
+        self._services = {key_of(document): document for document in documents if key_of(document) in ports}
+        self._https.expect(ports)
 
-    def of_workload(self, name: str, pods: Sequence[Pod]) -> list[str]:
-        """The printed URLs that lead to a workload."""
+    def add_to(self, workload: ServiceStatus, pods: Sequence[Pod]) -> None:
+        """Give a workload the printed URLs that lead to it."""
         services = [key for key, document in self._exposed.items() if _serves(document, pods)]
-        routes = [key for key, document in self._exposed.items() if _routes_to(document, name)]
-        return [url for key in (*services, *routes) for url in self._urls.get(key, ())]
+        routes = [key for key, document in self._exposed.items() if _routes_to(document, workload.name)]
+        plain = [url for key in (*services, *routes) for url in self._urls.get(key, ())]
+        named = [key for key, document in self._services.items() if _serves(document, pods)]
+        self._https.add_urls(workload, plain, named)
+
+    def announce_https(self, ready_pods: Sequence[Pod]) -> None:
+        """Print the HTTPS URLs that have begun to work, each after the plain one of its Service."""
+        ready = (key for key, document in self._services.items() if _serves(document, ready_pods))
+        self._https.poll({key: str(key) for key in ready if self._unannounced.get(key, math.inf) == math.inf})
 
     def announce(self, health: Health) -> None:
         """Print the URLs that have begun to work."""

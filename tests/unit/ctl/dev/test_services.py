@@ -106,7 +106,7 @@ def test_a_container_is_ready_only_with_evidence(settings, state):
 @pytest.mark.parametrize("condition", ["service_healthy", "service_completed_successfully"])
 @pytest.mark.parametrize(("replicas", "is_met"), [(0, True), (1, False)])
 def test_a_removed_container_meets_no_condition(tmp_path, condition, replicas, is_met):
-    reporter = Reporter(SimpleNamespace(layout=SimpleNamespace(state_dir=tmp_path)), None)
+    reporter = Reporter(SimpleNamespace(layout=SimpleNamespace(state_dir=tmp_path)), None, None)
     reporter.check(service := EngineService("db"), [], replicas, is_outdated=False)
     assert service.meets(condition) is is_met
 
