@@ -100,6 +100,7 @@ def test_projects_of_one_name_get_their_own_urls_on_pods_and_on_the_engine(host:
     until(lambda: "one/shop" in first.sh(f"{from_outside} https://own.test", check=False), "the Ingress", TIMEOUT_S)
     assert "only to its own host" in first.sh(f"{from_outside} {url}")
     assert first.sh("curl -sS -H 'Host: own.test' $(ctl url ingress/own 2> /dev/null)") == "one/shop by http"
+    assert "\nhttps://" in first.sh("ctl url ingress/own --all 2> /dev/null")
     first.sh("ctl delete ingress own && ctl dev --down")
 
     with second.running("ctl dev") as output:  # the short name is free now
@@ -108,6 +109,7 @@ def test_projects_of_one_name_get_their_own_urls_on_pods_and_on_the_engine(host:
     assert "web" not in second.sh("ctl get services")
 
 
+@pytest.mark.long
 def test_the_url_gets_a_port_when_another_program_takes_443(host: Host) -> None:
     directory = project(host, "busy", "web", 8502)
     with directory.running("ctl dev --run-on=engine") as output:
@@ -124,9 +126,8 @@ def test_the_url_gets_a_port_when_another_program_takes_443(host: Host) -> None:
 
 def browse(directory: Directory, url: str) -> str:
     flags = "--headless --no-sandbox --disable-background-networking --virtual-time-budget=5000 --dump-dom"
-    return directory.sh(
-        f"chromium {flags} --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE *.localhost' {url}", check=False
-    )
+    flags += " --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE *.localhost'"
+    return directory.sh(f"chromium {flags} {url}", check=False)
 
 
 @pytest.mark.long

@@ -55,6 +55,7 @@ class Target:
         backends: the keys of the Services that get the request.
         is_on_host: whether the proxy also listens on this port at the host's own addresses, where it is free.
         is_provisional: whether a better socket is expected soon, such as the address of a load balancer.
+        is_extra: whether it is listed only among all URLs, because clients may not trust its certificate.
         internal_remedy: for a cluster IP, what to do if the shell has no route to it.
         is_listening: for a host port, which must not be checked with a connection: whether its server listens.
         cluster_ips: the addresses of those sockets that are a Service's cluster IPs.
@@ -77,6 +78,7 @@ class Target:
     is_listening: bool | None = None
     cluster_ips: tuple[str, ...] = ()
     external_ips: tuple[str, ...] = ()
+    is_extra: bool = False
 
 
 @dataclass(frozen=True)

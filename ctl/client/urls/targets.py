@@ -14,6 +14,7 @@ from knarr.ctl.client.urls.model import DEFAULT_PORTS, NotReady, Socket, Target,
 from knarr.ctl.client.urls.published import HOST_PORTS
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import ANY
+from knarr.network.local_domains import is_local_pattern
 from knarr.protos.k8s.core_v1_pb2 import Node, Service
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend
 
@@ -125,7 +126,7 @@ def ingress_targets(ingress: Ingress, service: Service | None, nodes: Sequence[s
     for host, path, backend in _ingress_paths(ingress):
         has_tls = any(name in ("", host, f"*.{host.partition('.')[2]}") for name in tls_hosts)
         if not has_tls:
-            schemes = ["http"]
+            schemes = ["http", "https"] if service is not None and is_local_pattern(host) else ["http"]
         elif redirects:
             schemes = ["https"]
         else:
@@ -139,6 +140,7 @@ def ingress_targets(ingress: Ingress, service: Service | None, nodes: Sequence[s
                 pattern=path if is_pattern else "",
                 backends=(f"{ingress.metadata.namespace}/{backend.service.name}",) if backend.service.name else (),
                 is_on_host=service is not None,
+                is_extra=scheme == "https" and not has_tls,
             )
             for scheme in schemes
         ]

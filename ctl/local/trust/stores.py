@@ -24,6 +24,8 @@ SYSTEM_LAYOUTS = {
     "/usr/local/share/ca-certificates": ("update-ca-certificates",),  # Debian
 }
 """The directory for additional CAs, and the command that rebuilds the bundles from it."""
+LINKS = Path("/etc/ssl/certs")
+"""Debian's command links each certificate here, and keeps the links to one that is gone."""
 CHROMIUM_DATABASE = ".pki/nssdb"
 """Where every version of Chromium looks, if it exists."""
 CHROMIUM_PROGRAMS = ("chromium", "chromium-browser", "google-chrome", "brave-browser", "microsoft-edge", "vivaldi")
@@ -125,6 +127,8 @@ class SystemStore:
             _run_as_root(["rm", "-f", "--", str(target)])
         elif os.path.lexists(target):
             fail(f"{target} has been changed, so it is kept: delete it if you do not need it")
+        if links := [str(path) for path in LINKS.glob("*") if os.path.realpath(path) == os.path.realpath(target)]:
+            _run_as_root(["rm", "-f", "--", *links])
         if self.directory.exists():
             self._update()
 

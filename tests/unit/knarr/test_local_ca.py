@@ -1,0 +1,70 @@
+"""The local CA: what it can sign, as OpenSSL judges it, and how its directory is created."""
+
+import ssl
+import stat
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from ipaddress import ip_address
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from support.local_ca import forge, shake_hands
+
+from knarr.network.local_ca import ensure_ca
+
+VIOLATION = (47, 48)
+"""OpenSSL's codes for a name outside of the permitted subtrees, and for one in an excluded subtree."""
+
+
+def server_context(pem: str, directory: Path) -> ssl.SSLContext:
+    (directory / "server.pem").write_text(pem)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(directory / "server.pem")
+    return context
+
+
+@pytest.mark.parametrize("name", ["localhost", "web.shop.localhost", "shop.test"])
+def test_a_strict_client_accepts_local_names(name: str, tmp_path: Path) -> None:
+    ca = ensure_ca(tmp_path / "ca")
+    assert shake_hands(server_context(ca.issue(name, datetime.now(UTC)), tmp_path), name, ca.pem)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        x509.DNSName("example.com"),
+        x509.DNSName("contest"),
+        x509.DNSName("localhost.example.com"),
+        x509.IPAddress(ip_address("127.0.0.1")),
+        x509.IPAddress(ip_address("::1")),
+        x509.RFC822Name("ada@example.com"),
+        x509.UniformResourceIdentifier("spiffe://example.com/web"),
+        x509.DirectoryName(x509.Name.from_rfc4514_string("O=Example")),
+    ],
+    ids=str,
+)
+def test_the_key_can_sign_no_other_name(name: x509.GeneralName, tmp_path: Path) -> None:
+    ca = ensure_ca(tmp_path / "ca")
+    with pytest.raises(ssl.SSLCertVerificationError) as refusal:
+        shake_hands(server_context(forge(ca, x509.DNSName("a.test"), name), tmp_path), "a.test", ca.pem)
+    assert refusal.value.verify_code in VIOLATION
+
+
+def test_processes_that_start_together_get_one_private_ca(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(directory := tmp_path / "state" / "ca")
+    with ThreadPoolExecutor(8) as pool:
+        assert len({ca.pem for ca in pool.map(ensure_ca, [tmp_path / "link", directory] * 4)}) == 1
+    assert [*directory.parent.iterdir()] == [directory]
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (directory, directory / "ca.key")] == [0o700, 0o600]
+
+
+def test_a_damaged_ca_is_reported_and_not_replaced(tmp_path: Path) -> None:
+    pem, other = ensure_ca(tmp_path / "ca").pem, ensure_ca(tmp_path / "other")
+    formats = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    for content in (b"", other.key.private_bytes(*formats)):
+        (tmp_path / "ca/ca.key").write_bytes(content)
+        with pytest.raises(OSError, match="is damaged: run 'ctl trust --undo'"):
+            ensure_ca(tmp_path / "ca")
+    assert (tmp_path / "ca/ca.crt").read_text() == pem
