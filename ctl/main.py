@@ -29,6 +29,7 @@ SECTIONS = {
     },
     "Develop and test": {
         "dev": ("knarr.ctl.dev.command:dev", "Build and deploy an app, and update it when you save a file"),
+        "intercept": ("knarr.ctl.intercept.command:intercept", "Run a program of this host in a workload's place"),
         "url": ("knarr.ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
         "test-cluster": ("knarr.ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
     },
@@ -117,6 +118,7 @@ SECTIONS = {
         "envtest": ("knarr.ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
         "pytest-path": ("knarr.ctl.testkit.other_environment:pytest_path", "Print a directory with pytest's fixtures"),
         "completion": ("knarr.ctl.client.completion:completion", "Print the shell's completion script"),
+        "trust": ("knarr.ctl.admin.trust:trust", "Trust the CA of local HTTPS names in browsers and on this host"),
         "backup": ("knarr.ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
         "upgrade": ("knarr.ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
         "version": ("knarr.ctl.verbs.version:version", "Print the versions of ctl and of the server"),
@@ -132,7 +134,7 @@ The first screen must be enough for a user's first day, so add rarer commands fu
 HOST_COMMANDS = {
     "up", "down", "join", "status", "upgrade", "recover", "backup", "metrics", "enter", "doctor", "env", "example",
     "demo", "lab", "kustomize", "cri", "container", "compose", "image", "store", "completion", "options",
-    "envtest", "test-cluster", "pytest-path",
+    "envtest", "test-cluster", "pytest-path", "trust",
 }
 # fmt: on
 """The commands that work on this host, and not as a user of the selected context's cluster."""
@@ -146,7 +148,7 @@ PORTABLE_HOST_COMMANDS = {
     "test-cluster",
     "pytest-path",
 }
-LINUX_COMMANDS = (HOST_COMMANDS - PORTABLE_HOST_COMMANDS) | {"leave", "dev"}
+LINUX_COMMANDS = (HOST_COMMANDS - PORTABLE_HOST_COMMANDS) | {"leave", "dev", "intercept"}
 """The commands that run or manage containers on this host."""
 QUIET_COMMANDS = (PORTABLE_HOST_COMMANDS - {"store"}) | {"__complete", "help"}
 """The commands that do not depend on the local cluster, and so print no warnings about it."""

@@ -5,6 +5,7 @@ The kubelet records its decisions in the pod's status and events, and this modul
 
 import re
 
+from knarr.containers import interception
 from knarr.control.api import meta
 from knarr.control.api.formats import times
 from knarr.control.api.pods import crash_loops, resources
@@ -35,6 +36,7 @@ from knarr.control.insight.formatting import (
     sentence,
 )
 from knarr.control.insight.generic import pinned_claim
+from knarr.control.insight.interceptions import why_intercepted
 from knarr.control.insight.scheduling import Placement
 from knarr.control.insight.start_failures import why_stuck
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -54,6 +56,8 @@ def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) ->
         return _explain_unscheduled(pod, cluster, placement)
     if blocked := _explain_not_running(pod, cluster):
         return blocked
+    if pod.status.reason == interception.REASON and meta.pod_is_ready(pod):
+        return why_intercepted(pod, [pod], traffic(pod, cluster))
     return _explain_running(pod, cluster, placement)
 
 

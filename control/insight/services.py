@@ -30,6 +30,7 @@ from knarr.control.insight.formatting import (
     sentence,
     similar_names,
 )
+from knarr.control.insight.interceptions import describe_programs, intercepted_pods
 from knarr.control.insight.pods import why_pod
 from knarr.control.insight.remedies import set_field
 from knarr.control.insight.sockets import open_ports, port_problem
@@ -97,7 +98,10 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
     if port is None and ready:
         network_policies.check(checks, service, examined, cluster)
         _check_load_balancer(checks, service, cluster)
-    return checks.report(service, f"sends requests to {count(len(ready), 'pod')}")
+    healthy = f"sends requests to {count(len(ready), 'pod')}"
+    if intercepted := intercepted_pods(ready):
+        healthy += f", with {len(intercepted)} intercepted. {describe_programs(intercepted)}"
+    return checks.report(service, healthy)
 
 
 def _explain_wait(service: core.Service, pods: Sequence[core.Pod], cluster: ClusterView) -> pb.WhyResponse | None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from knarr.containers import interception
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import join_names
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -20,6 +21,8 @@ def port_problem(pod: core.Pod, port: int, protocol: str, cluster: ClusterView) 
     if address := next(
         (address for address, number in _listening_sockets(pod, protocol, cluster) if number == port), ""
     ):
+        if pod.status.reason == interception.REASON:  # 'ctl intercept' sends the traffic there
+            return ""
         return f"the program listens only on {address}:{port}, which is not reachable from outside the pod"
     other = "UDP" if protocol == "TCP" else "TCP"
     if port in open_ports(pod, other, cluster):

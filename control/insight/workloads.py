@@ -27,6 +27,7 @@ from knarr.control.insight.formatting import (
     object_arg,
     sentence,
 )
+from knarr.control.insight.interceptions import intercepted_pods, why_intercepted
 from knarr.control.insight.pods import why_pod
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
@@ -109,6 +110,8 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
         steps.append((f"ctl describe {object_arg(owner)}{namespace_flag(owner)}", "show its events"))
         return build_response(owner, text, reasons, [*steps, ("ctl status", "check that the controllers are running")])
     alive = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
+    if intercepted := intercepted_pods(alive):
+        return why_intercepted(owner, intercepted, reasons)
     checks = Checklist(reasons=reasons, checked=["replicas"])
     if len(alive) > EXAMINED_MAX:
         checks.skip(count(len(alive) - EXAMINED_MAX, "more pod"), f"only {EXAMINED_MAX} are examined")

@@ -316,7 +316,7 @@ class PodWorker:
         if pod is None or runtime.sandbox is None:
             self._prober.stop()
             return
-        running = {c.name: c for c in reversed(runtime.containers) if c.running}
+        running = {c.name: c for c in reversed(runtime.containers) if c.running and not c.is_intercepted}
         self._prober.sync(pod, running, next(iter(self.subject.ips), "127.0.0.1"), tasks)
 
     def _earliest(self, wakes: list[float], now: float) -> float | None:

@@ -14,7 +14,7 @@ START = 64 + 3 * 56
 """The offset of the code in the file, after the ELF header and three program headers. The file is mapped at BASE in
 memory."""
 SCRATCH = BASE + (1 << 24)
-"""The address of 64 bytes that a program may write to."""
+"""The address of 128 bytes that a program may write to."""
 SEALS = compat.F_SEAL_SEAL | compat.F_SEAL_SHRINK | compat.F_SEAL_GROW | compat.F_SEAL_WRITE
 NUMBERS = {"x86_64": 62, "aarch64": 183}
 """The ELF machine numbers of the supported architectures."""
@@ -27,7 +27,7 @@ def elf(machine: str, code: bytes) -> bytes:
         "<16sHHIQQQIHHHHHH", b"\x7fELF\2\1\1", 2, NUMBERS[machine], 1, BASE + START, 64, 0, 0, 64, 56, 3, 0, 0, 0
     )
     load = struct.pack("<IIQQQQQQ", 1, 5, 0, BASE, BASE, size, size, 0x1000)
-    scratch = struct.pack("<IIQQQQQQ", 1, 6, 0, SCRATCH, SCRATCH, 0, 64, 0x1000)
+    scratch = struct.pack("<IIQQQQQQ", 1, 6, 0, SCRATCH, SCRATCH, 0, 128, 0x1000)
     stack = struct.pack("<IIQQQQQQ", 0x6474E551, 6, 0, 0, 0, 0, 0, 16)  # PT_GNU_STACK: not executable
     return header + load + scratch + stack + code
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from knarr.cri_runtime.cgroups.removal import remove_cgroup
 from knarr.cri_runtime.pod import lifecycle
+from knarr.cri_runtime.pod.claims import lease_terms
 from knarr.cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorExited
 from knarr.cri_runtime.pod.events import Kind
 from knarr.cri_runtime.pod.reports import apply
@@ -69,7 +70,10 @@ class Containers:
         """Make the first process execute its program; returns its report. Usually the process exists already and waits
         for this; otherwise it is created now. Raises ShimFailed."""
         home = self._runtime.container_home(container.record.id)
-        fields = {"container": container.record.id, "directory": str(home), "attach": list(early_pipes), "size": size}
+        fields: dict[str, Any] = {"container": container.record.id, "directory": str(home)}
+        fields |= {"attach": list(early_pipes), "size": size}
+        if claim := self._runtime.claims.find(container.record):
+            fields["lease"] = lease_terms(claim, self._runtime.sandbox(container.record.sandbox_id).record)
         report, _ = await supervisor.request("start", (*early_pipes.values(),), **fields)
         return report
 

@@ -257,6 +257,9 @@ class Execs:
         OSError."""
         sandbox = self._runtime.sandbox(sandbox_name)
         lifecycle.require_ready(sandbox.record)
+        records = (container.record for container in self._runtime.containers_of(sandbox.record.id))
+        if self._runtime.claims.hides_port(records, port):
+            raise OSError(errno.EACCES, f"the pod is intercepted, and port {port} is not one of its workload's ports")
         netns = self._runtime.sandbox_state(sandbox.record.id) / NETNS
         is_on_host = sandbox.record.host_network and self._runtime.host_network is None
         path = "/proc/self/ns/net" if is_on_host else str(netns)

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from knarr.containers import interception
 from knarr.cri_runtime.pod.errors import WrongState
 from knarr.cri_runtime.pod.records import ContainerRecord, SandboxRecord, Status
 
@@ -41,8 +42,17 @@ def apply_report(record: ContainerRecord, report: Mapping[str, Any]) -> Containe
     if record.status.state == "exited" or report["state"] not in ("running", "exited"):
         return record
     if report["state"] == "running":
-        return replace(record, status=Status("running", report["pid"], report["started_at"]))
+        return replace(record, status=_running_status(report))
     return replace(record, status=_exit_status(report))
+
+
+def _running_status(report: Mapping[str, Any]) -> Status:
+    status = Status("running", report["pid"], report["started_at"])
+    if "interceptor" not in report:
+        return status
+    holder_pid, description = report["interceptor"]
+    status = replace(status, reason=interception.REASON, message=description)
+    return replace(status, holder_pid=holder_pid, is_idle=report["idle"])
 
 
 def _exit_status(report: Mapping[str, Any]) -> Status:

@@ -58,6 +58,10 @@ class Status:
     exit_code: int = 0
     reason: str = ""
     message: str = ""
+    holder_pid: int = 0
+    """While it is intercepted: the process that holds the lease."""
+    is_idle: bool = False
+    """Whether its first process is the stand-in."""
 
 
 @dataclass(frozen=True)

@@ -21,6 +21,8 @@ def on_event(runtime: RuntimeState, sandbox: Sandbox, event: dict[str, Any]) -> 
     container = runtime.containers.get(event["container"])
     if container is not None:
         apply(runtime, container, event["status"])
+        if event["event"] == "changed":  # an interception has begun or ended, and CRI has no other event for that
+            runtime.events.publish(container.record.id, container.record.sandbox_id, Kind.STARTED)
 
 
 def apply(runtime: RuntimeState, container: Container, report: dict[str, Any]) -> None:

@@ -215,6 +215,8 @@ class Supervisor:
         self.pid = pid
         self.forks = True
         """False for a supervisor of an older version, which needs a program for each process."""
+        self.intercepts = True
+        """False for a supervisor of an older version, which the request "intercept" would crash."""
         self._state = state
 
     @staticmethod
@@ -261,6 +263,7 @@ class Supervisor:
             await _kill_hung(state)
             return None
         supervisor.pid, supervisor.forks = int(ok["pid"]), "forks" in ok
+        supervisor.intercepts = "intercepts" in ok
         return supervisor, ok["containers"]
 
     async def request(self, op: str, fds: Sequence[int] = (), **fields: object) -> Response:

@@ -18,6 +18,7 @@ from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.network.types import HostNetwork, Network
 from knarr.cri_runtime.pod.apparmor import AppArmor
 from knarr.cri_runtime.pod.cgroup_parents import CgroupParents
+from knarr.cri_runtime.pod.claims import Claims
 from knarr.cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, SupervisorExited
 from knarr.cri_runtime.pod.events import Events
 from knarr.cri_runtime.pod.hooks import Hooks
@@ -129,6 +130,7 @@ class RuntimeState:
     """The cgroup parent of pods that name none. Only this ``root`` uses it, so it can be removed with the last pod."""
     ancestors: CgroupParents = field(init=False)
     events: Events = field(default_factory=Events)
+    claims: Claims = field(default_factory=Claims)
     hooks: Hooks = field(default_factory=Hooks)
     sandboxes: dict[str, Sandbox] = field(default_factory=dict)
     containers: dict[str, Container] = field(default_factory=dict)

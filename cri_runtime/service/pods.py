@@ -7,8 +7,10 @@ import re
 import grpc
 
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.diagnosis import diagnose
 from knarr.cri_runtime.pod.errors import InvalidConfig, WrongState
+from knarr.cri_runtime.pod.interception import intercept
 from knarr.cri_runtime.pod.layout import has_layer, layout_of, move_layer
 from knarr.cri_runtime.pod.resources import limit_pod
 from knarr.cri_runtime.pod.sandboxes import Sandboxes
@@ -63,6 +65,13 @@ class PodsService(PodsServicer):
             raise InvalidConfig("from_container_id", "must be the complete ID of a container")
         await asyncio.shield(self._move_layer(request.from_container_id, request.to_container_id))
         return pods_pb2.MoveWritableLayerResponse()
+
+    @translate_errors
+    async def Intercept(
+        self, request: pods_pb2.InterceptRequest, context: grpc.aio.ServicerContext
+    ) -> pods_pb2.InterceptResponse:
+        """Give the place of containers to a program of the host."""
+        return await asyncio.shield(intercept(self._runtime, Containers(self._runtime), request))
 
     async def _move_layer(self, source_id: str, target_name: str) -> None:
         target = self._runtime.container(target_name)

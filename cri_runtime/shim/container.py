@@ -37,6 +37,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from knarr.cri_runtime.shim.lease import Lease
     from knarr.cri_runtime.shim.messages import Message
     from knarr.cri_runtime.shim.spawn import SharedPidNamespace
     from knarr.cri_runtime.shim.spec import Cgroup
@@ -45,8 +46,13 @@ if TYPE_CHECKING:
 class Container:
     """Runs one spec: :meth:`prepare`, then :meth:`start`."""
 
-    def __init__(self, loop: Loop, directory: str) -> None:
+    def __init__(self, loop: Loop, directory: str, lease: "Lease | None" = None) -> None:
+        """With a ``lease``, its first process is the stand-in of ``interception.py``."""
         self.spec = read_spec(directory)
+        self.spec["stand_in"] = lease is not None
+        self._interception = {"interceptor": [lease.holder_pid, lease.description], "idle": True} if lease else {}
+        self.has_successor = False
+        """Whether another first process follows this one, so that its exit is not the container's."""
         self.directory = directory
         self.status: Message = {"state": "starting"}
         self.pid = self.pidfd = self.stdin = self.terminal = -1
@@ -169,7 +175,7 @@ class Container:
         if not cgroup["directory"] and not cgroup["tasks"] and self.spec["pid"] != "container":
             signal_all(self.spec["container"], signal.SIGKILL)  # no cgroup, and no process namespace that ends with it
         try:
-            _kill_all(cgroup)
+            _kill_all(cgroup, is_reused=self.has_successor)
         except OSError as err:
             if err.errno not in (errno.ENOENT, errno.ENODEV):  # these mean that the cgroup was removed, so it was empty
                 raise
@@ -225,7 +231,7 @@ class Container:
         on_started: "Callable[[Message], None]",
         on_exited: "Callable[[Message], None]",
     ) -> None:
-        self._on_started, self._on_exited = on_started, on_exited
+        self._on_started, self.on_exited = on_started, on_exited
         self.stdin = ends[0]
         for name, fd in zip(("stdout", "stderr"), ends[1:], strict=False):
             if fd >= 0:
@@ -240,6 +246,7 @@ class Container:
     def _record_running(self) -> None:
         """Record on disk that the container is running, just before its program starts."""
         self._running = {"state": "running", "pid": self.pid, "started_at": time.time_ns(), "warnings": self._warnings}
+        self._running |= self._interception
         try:
             status_file.write(self.directory, self._running)
         except OSError as err:  # a restarted daemon would not know of this container, so it must not run
@@ -271,8 +278,8 @@ class Container:
             self._error = Failure("begin", errno.EINTR, "", STOPPED).to_dict()
             kill(self.pid)
 
-    def on_reaped(self, exit_code: int) -> None:
-        """The first process has exited: kill the others, finish the log, write the exit to disk, and report it."""
+    def release(self) -> None:
+        """The first process has exited: kill the others, and finish the log."""
         assert self._status_pipe is not None
         self._status_pipe.finish()  # report the start before the exit
         self.pid = -1
@@ -288,6 +295,9 @@ class Container:
                 os.close(fd)
         self.stdin = self.terminal = self.pidfd = -1
         self._run_hooks("poststop", -1)
+
+    def record_exit(self, exit_code: int) -> None:
+        """Write the exit to disk, and report it. Call it after :meth:`release`."""
         if self._error is not None:
             self._error = complete_error(self._error, exit_code)
         self.status = {
@@ -302,7 +312,7 @@ class Container:
         status_file.write_last(self.directory, self.status)
         if self._error is not None:
             self._on_started({"error": self._error})
-        self._on_exited(self.status)
+        self.on_exited(self.status)
 
     def _was_oom_killed(self) -> bool:
         path = self.spec["cgroup"]["oom_file"]
@@ -324,9 +334,12 @@ def _nested_cgroup(directory: str, pid: int) -> str:
     return f"{directory}/{path.partition(f'/{os.path.basename(directory)}/')[2]}"
 
 
-def _kill_all(cgroup: "Cgroup") -> None:
-    """SIGKILL all processes of a cgroup, and of the cgroups below it. Raises OSError."""
-    if cgroup["directory"] and os.path.exists(cgroup["directory"] + "/cgroup.kill"):
+def _kill_all(cgroup: "Cgroup", is_reused: bool = False) -> None:
+    """SIGKILL all processes of a cgroup, and of the cgroups below it. Raises OSError.
+
+    After a write to cgroup.kill, Linux 6.18 kills whatever starts in the cgroup next. ``is_reused`` avoids that file.
+    """
+    if not is_reused and cgroup["directory"] and os.path.exists(cgroup["directory"] + "/cgroup.kill"):
         with open(cgroup["directory"] + "/cgroup.kill", "w") as file:
             file.write("1")
         return

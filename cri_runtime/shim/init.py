@@ -52,7 +52,7 @@ class InitDescriptors:
         self.users = -1
         """The user namespace of the pod or the container, if there is one."""
         self.keeper = -1
-        """The program of ``reaper.py``, if the container requests an init."""
+        """The program of ``reaper.py``, if the container requests an init, or a stand-in."""
         self.emulator = -1
         """The socket of the supervisor's ``id_emulation.IdEmulator``, if the container has ID filters."""
         self.volumes: list[volumes.Tree] = []

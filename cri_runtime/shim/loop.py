@@ -32,6 +32,11 @@ class Loop:
         """From now on, call ``tick()`` after all events, and at least every ``interval_s``."""
         self._interval_s, self._tick = interval_s, tick
 
+    def stop_repeating(self, tick: Callable[[], None]) -> None:
+        """Undo :meth:`repeat`, unless another function has replaced ``tick``."""
+        if self._tick == tick:
+            self._interval_s, self._tick = None, lambda: None
+
     def watch(self, fd: int, callback: Callable[..., object], events: int = READ) -> None:
         """Call ``callback()`` whenever ``fd`` has any of ``events``; a second call changes both."""
         known = self._callbacks.get(fd)

@@ -11,6 +11,8 @@ import struct
 import time
 from collections.abc import Callable, Sequence
 
+from knarr.cri_runtime.linux.elf import sealed_memfd
+from knarr.cri_runtime.linux.idle import idle_program
 from knarr.cri_runtime.linux.namespace import clone3, setns
 from knarr.cri_runtime.shim import hooks, init, messages, reaper, userns, volumes
 from knarr.cri_runtime.shim.failures import Failure, Steps, complete_error
@@ -196,7 +198,9 @@ def spawn_init(
             _pipes(process, streams, spec["stdin"])
         userns.chown_streams(spec, tuple(streams))
         step("begin")
-        if spec["init"]:
+        if spec.get("stand_in"):
+            fds.keeper = sealed_memfd("stand-in", idle_program(spec["stop"]["signal"]))
+        elif spec["init"]:
             fds.keeper = reaper.executable(spec["process"])
         own = CLONE_NEWNS | (CLONE_NEWPID if spec["pid"] == "container" else 0)
         process.pid, process.pidfd = fork(spec, fds, own)
@@ -232,6 +236,20 @@ def kill(pid: int, send: Callable[[int, int], None] = os.kill, number: int = sig
         send(pid, number)
     except ProcessLookupError:
         pass
+
+
+def open_process(pid: int, ticks: int, step: str = "find the process") -> Held:
+    """A pidfd of the process that started at ``ticks``. Raises Failure."""
+    pidfd = -1
+    try:
+        pidfd = compat.pidfd_open(pid)
+        if procfs.Stat(pid).started_ticks == ticks:
+            return Held(pidfd)
+    except (ProcessLookupError, FileNotFoundError):
+        pass
+    if pidfd >= 0:
+        os.close(pidfd)
+    raise Failure(step, 0, "", "it is not running")
 
 
 def _is_runnable(pid: int) -> bool:

@@ -158,6 +158,8 @@ class Spec(TypedDict):
     """Close stdin when the first client that attached to it disconnects."""
     init: bool
     """Run ``reaper.py`` as its first process."""
+    stand_in: NotRequired[bool]
+    """Run the stand-in of ``interception.py`` instead of its program. Only the supervisor sets this, in memory."""
     log_path: str
     """Empty for no log."""
     log_limits: NotRequired[list[int]]

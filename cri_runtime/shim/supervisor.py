@@ -18,11 +18,11 @@ from knarr.cri_runtime.shim.container import Container
 from knarr.cri_runtime.shim.execs import Exec
 from knarr.cri_runtime.shim.failures import Failure, Steps
 from knarr.cri_runtime.shim.id_emulation import IdEmulator
+from knarr.cri_runtime.shim.interception import Interceptions
 from knarr.cri_runtime.shim.loop import Channel, Loop, close_all
 from knarr.cri_runtime.shim.pod_setup import DEFAULT_SYSCTLS, apply_settings, enter_namespace, make_shm, write_sysctl
-from knarr.cri_runtime.shim.spawn import HostNamespaces, set_size
+from knarr.cri_runtime.shim.spawn import HostNamespaces, open_process, set_size
 from knarr.cri_runtime.shim.volumes import ProcMount
-from knarr.linux import compat, procfs
 from knarr.linux.constants import (
     CLONE_NEWIPC,
     CLONE_NEWNET,
@@ -35,10 +35,10 @@ from knarr.linux.constants import (
     PR_SET_CHILD_SUBREAPER,
 )
 from knarr.linux.mount import mount, umount2
-from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from knarr.cri_runtime.shim.lease import Lease
     from knarr.cri_runtime.shim.messages import Message
     from knarr.cri_runtime.shim.spawn import SharedPidNamespace
     from knarr.cri_runtime.shim.spec import Spec
@@ -99,6 +99,7 @@ class Supervisor:
         self._emulator = IdEmulator(self._loop)
         self._channel: Channel | None = None
         self._containers: dict[str, Container] = {}
+        self._interceptions = Interceptions(self._loop, self._containers, self._prepare, self._send)
         self._execs: list[Exec] = []
         self._stopping: list[int] = []
         self._terminations: list[termination.Termination] | None = None
@@ -258,12 +259,12 @@ class Supervisor:
     def _do_prepare(self, request: "Message", fds: list[int]) -> None:
         self._containers[request["container"]] = self._prepare(request["directory"])
 
-    def _prepare(self, directory: str) -> Container:
+    def _prepare(self, directory: str, lease: "Lease | None" = None) -> Container:
         if self._terminations is not None:
             raise Failure("begin", 0, "", "the pod is terminating")
-        container = Container(self._loop, directory)
+        container = Container(self._loop, directory, lease)
         if process := container.spec.get("target_process"):
-            with _open_process(*process) as target:
+            with open_process(process[0], process[1], "join the other container's process namespace") as target:
                 others: SharedPidNamespace = (target, ProcMount("/proc", target))
                 container.prepare(self._host_namespaces, self._user_namespace, others, self._emulator)
         else:
@@ -283,16 +284,20 @@ class Supervisor:
             self._maybe_stopped()
 
         container = self._containers.pop(name, None)
-        if container is not None:
+        lease = self._interceptions.maybe_lease(name, request.get("lease"))
+        if container is not None and lease is not None:
+            container.discard()
+        elif container is not None:
             container.discard_outdated()
         try:
             if container is None or not container.waiting:
-                container = self._prepare(request["directory"])
+                container = self._prepare(request["directory"], lease)
             container.attach_early(list(zip(request.get("attach", ()), outputs, strict=True)))
             container.start(on_started, on_exited, request.get("size"))
         except BaseException:
             if container is not None and container.waiting:
                 container.discard()
+            self._interceptions.end(name)
             close_all(outputs)
             raise
         self._containers[name] = container
@@ -335,18 +340,26 @@ class Supervisor:
         self._execs.append(Exec(self._loop, request, started, self._send, terminal))
         return None
 
+    def _do_intercept(self, request: "Message", fds: list[int]) -> "Result":
+        if self._terminations is None:
+            name = request["container"]
+            self._interceptions.begin(name, self._require_running(name), request["lease"])
+        return {}, ()
+
     def _do_signal(self, request: "Message", fds: list[int]) -> "Result":
         for running in self._execs:
             if running.name == request["target"]:
                 running.kill(request["signal"])
                 return {"pid": running.pid}, ()
         container = self._containers[request["target"]]
+        container.has_successor = False
         if container.pid > 0:
             os.kill(container.pid, request["signal"])
         return {"pid": container.pid}, ()
 
     def _do_kill(self, request: "Message", fds: list[int]) -> "Result":
         container = self._containers[request["container"]]
+        container.has_successor = False
         if container.pid > 0:
             container.kill()
         return {}, ()
@@ -376,7 +389,7 @@ class Supervisor:
 
     def _do_state(self, request: "Message", fds: list[int]) -> "Result":
         containers = {name: c.status for name, c in self._containers.items() if c.status["state"] != "starting"}
-        return {"pid": os.getpid(), "containers": containers, "forks": True}, ()
+        return {"pid": os.getpid(), "containers": containers, "forks": True, "intercepts": True}, ()
 
     def _do_namespaces(self, request: "Message", fds: list[int]) -> "Result":
         return {}, (os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC),)
@@ -384,6 +397,7 @@ class Supervisor:
     def _do_stop(self, request: "Message", fds: list[int]) -> None:
         self._stopping.append(request["seq"])
         for container in self._containers.values():
+            container.has_successor = False
             if container.pid > 0:
                 container.kill()
         self._maybe_stopped()
@@ -469,7 +483,7 @@ class Supervisor:
                 del self._containers[name]
                 self._maybe_stopped()
             else:
-                container.on_reaped(code)
+                self._interceptions.on_reaped(name, container, code)
             self._maybe_exit()
 
     def _maybe_exit(self) -> None:
@@ -482,17 +496,3 @@ class Supervisor:
 def _exit_code(status: int) -> int:
     code = os.waitstatus_to_exitcode(status)
     return code if code >= 0 else 128 - code
-
-
-def _open_process(pid: int, ticks: int) -> Held:
-    """A pidfd of the first process of another pod's container, which started at ``ticks``. Raises Failure."""
-    pidfd = -1
-    try:
-        pidfd = compat.pidfd_open(pid)
-        if procfs.Stat(pid).started_ticks == ticks:
-            return Held(pidfd)
-    except (ProcessLookupError, FileNotFoundError):
-        pass
-    if pidfd >= 0:
-        os.close(pidfd)
-    raise Failure("join the other container's process namespace", 0, "", "it is not running")

@@ -11,6 +11,8 @@ USER_VARIABLE = "_KNARR_USER"
 """The user's UID on the host. It is set in the namespaces of a rootless cluster, where the user has UID 0."""
 UNFINISHED = ".scratch-unfinished"
 """The records of unfinished commands in a state directory. Every release purges an entry with this prefix."""
+INTERCEPT_LOST_CODE = 75
+"""The exit code of ``ctl intercept`` if the container was stopped or replaced: EX_TEMPFAIL of sysexits.h."""
 
 
 def rootless_user() -> int:

@@ -135,6 +135,13 @@ class HostConfig(TypedDict):
     Tmpfs: NotRequired[dict[str, str]]
 
 
+class KnarrDetails(TypedDict):
+    """What knarr's engine adds to the details of a container."""
+
+    ServedBy: NotRequired[str]
+    """The program of the host that has its place."""
+
+
 class ContainerDetails(TypedDict):
     """The response to ``GET /containers/ID/json``."""
 
@@ -149,6 +156,7 @@ class ContainerDetails(TypedDict):
     HostConfig: HostConfig
     Mounts: list[MountPoint]
     NetworkSettings: NetworkSettings
+    Knarr: NotRequired[KnarrDetails]
 
 
 class ExecDetails(TypedDict):

@@ -101,9 +101,14 @@ def is_wait_pointless(plan: "StopPlan", pid: int, stop_signal: int) -> bool:
     if plan["grace_s"] != DEFAULT_GRACE_S or "hook" in plan:
         return False
     try:
-        return any(_discards_signal(pid, stop_signal) for _ in range(3))  # it may wake up during a check
+        return discards_signal(pid, stop_signal) and not procfs.children(pid)
     except (OSError, KeyError, ValueError):
         return False
+
+
+def discards_signal(pid: int, number: int) -> bool:
+    """Whether a process is an idle process 1 that does not handle a signal. Raises OSError, KeyError, ValueError."""
+    return any(_discards_signal(pid, number) for _ in range(3))  # it may wake up during a check
 
 
 def _discards_signal(pid: int, number: int) -> bool:
@@ -113,7 +118,6 @@ def _discards_signal(pid: int, number: int) -> bool:
         len(pids) > 1
         and pids[-1] == "1"
         and not any(int(status[mask], 16) >> (number - 1) & 1 for mask in ("SigCgt", "SigIgn", "SigBlk"))
-        and not procfs.children(pid)
         # The masks omit the signals for which it waits in sigtimedwait(2). So it must have slept elsewhere throughout.
         and waits_in not in ("", "0")
         and "sigtimedwait" not in waits_in

@@ -6,6 +6,7 @@ changes. A container that the runtime no longer has keeps its last reported stat
 
 from collections.abc import Iterable
 
+from knarr.containers import interception
 from knarr.control.api.pods.resources import pod_requests
 from knarr.control.api.pods.restarts import can_restart_all, should_restart
 from knarr.control.api.pods.waiting import FAILED_MOUNT
@@ -180,6 +181,7 @@ class _Status:
             status.phase = "Succeeded" if has_succeeded else "Failed"
         else:
             status.phase = phase(self.pod, self.runtime, self.restarts)
+            status.reason, status.message = _interception(self.runtime)
         if not status.reason:
             status.ClearField("reason")
             status.ClearField("message")
@@ -425,6 +427,12 @@ class _Status:
                 else f'corresponding condition of pod readiness gate "{gate}" does not exist.'
                 for gate in open_gates
             )
+
+
+def _interception(runtime: PodRuntime) -> tuple[str, str]:
+    """The reason and message of a pod in which programs of the host serve. Clients show the reason as its status."""
+    sentences = [f"Container {c.name} is served by {c.message}." for c in runtime.containers if c.is_intercepted]
+    return (interception.REASON, " ".join(sentences)) if sentences else ("", "")
 
 
 def _unknown_end() -> core.ContainerStateTerminated:

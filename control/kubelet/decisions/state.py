@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import NamedTuple
 
+from knarr.containers import interception
 from knarr.protos.cri import runtime_pb2 as cri
 
 POD_NAME = "io.kubernetes.pod.name"
@@ -92,6 +93,11 @@ class Container:
     def running(self) -> bool:
         """True while its process runs."""
         return self.state is State.RUNNING
+
+    @property
+    def is_intercepted(self) -> bool:
+        """True while a program of the host has its place. ``message`` then describes that program."""
+        return self.running and self.reason == interception.REASON
 
     @property
     def over(self) -> bool:

@@ -17,6 +17,7 @@ import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from knarr.concurrency.tasks import start_task
+from knarr.containers import interception
 from knarr.control.api import meta
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.control.kubelet.decisions.env import probe_command
@@ -243,6 +244,8 @@ def _initial_state(pod: core.Pod, spec: core.Container, container: Container) ->
     """
     reported = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     known = next((s for s in reported if s.containerID.endswith(container.id)), None)
+    if pod.status.reason == interception.REASON:  # the status describes the host's program, not this new process
+        known = None
     return ProbeState(
         ready=not spec.HasField("readinessProbe") or (known is not None and known.ready),
         started=not spec.HasField("startupProbe") or (known is not None and known.started),

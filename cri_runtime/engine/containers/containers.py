@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import cast
 
 from knarr.concurrency.tasks import in_thread, shielded
+from knarr.containers import interception
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine import own_socket, stored
 from knarr.cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
@@ -296,11 +297,20 @@ class Containers(Lifecycle):
             async for event in self._runtime.cri.GetContainerEvents(cri.GetEventsRequest()):
                 if event.container_event_type in (cri.CONTAINER_STOPPED_EVENT, cri.CONTAINER_DELETED_EVENT):
                     self._on_exit(event.container_id, event.container_event_type == cri.CONTAINER_DELETED_EVENT)
+                elif event.container_event_type == cri.CONTAINER_STARTED_EVENT:
+                    self._on_start(event)
         except CallFailed as err:
             if err.code == "RESOURCE_EXHAUSTED":
                 raise OSError("runtime events were lost; the next engine checks all containers") from err
             return f"the runtime is gone: {err.details}"
         return "the runtime has stopped"
+
+    def _on_start(self, event: cri.ContainerEventResponse) -> None:
+        """The runtime also sends this event when an interception begins or ends."""
+        is_intercepted = any(status.reason == interception.REASON for status in event.containers_statuses)
+        for container in self._table.values():
+            if event.container_id == container.cri_id and (is_intercepted or container.interceptor):
+                self.spawn(container, self.observe(container))
 
     def _on_exit(self, id: str, is_removed: bool) -> None:
         """Handle the exit or removal of a CRI container or sandbox, whether the engine or another client caused it."""

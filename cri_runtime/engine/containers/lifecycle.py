@@ -169,9 +169,8 @@ class Lifecycle:
 
     def _mark_running(self, container: Container, status: cri.ContainerStatus, process: Process) -> None:
         state = container.state
-        state.status, state.started_at = "running", status.started_at
-        state.exit_code, state.error, state.is_oom_killed = 0, "", False
-        container.pid, container.cgroup = process
+        state.status, state.exit_code, state.error, state.is_oom_killed = "running", 0, "", False
+        container.set_process(status, *process)
         for observer in self.observers:
             observer.started(container)
 
@@ -191,6 +190,7 @@ class Lifecycle:
                 await self._attempts.release(container)  # the previous engine may have begun to start it
                 status, process = await self._status(container)
             if status.state == cri.CONTAINER_RUNNING:
+                container.set_process(status, *process)  # an interception replaces the first process
                 if is_recovery:
                     self._mark_running(container, status, process)
                     state.status = "paused" if container.cgroup and detect().is_frozen(container.cgroup) else "running"
@@ -216,7 +216,7 @@ class Lifecycle:
         return cri.ContainerStatus(state=cri.CONTAINER_EXITED, exit_code=128 + signal.SIGKILL), Process()
 
     def _record_exit(self, container: Container, status: cri.ContainerStatus) -> None:
-        state, container.pid = container.state, 0
+        state, container.pid, container.interceptor = container.state, 0, ""
         state.started_at, state.finished_at = (
             status.started_at or state.started_at,
             status.finished_at or time.time_ns(),

@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
+from knarr.containers import interception
 from knarr.cri_runtime.engine import stored
 from knarr.cri_runtime.engine.model.docker_types import (
     Config,
@@ -21,6 +22,7 @@ from knarr.cri_runtime.engine.model.docker_types import (
     Health,
     HostConfig,
 )
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
 
@@ -120,6 +122,8 @@ class Container:
     """Newest first. There are several only while the writable layer is being moved."""
     pid: int = 0
     cgroup: str = ""
+    interceptor: str = ""
+    """Describes the program of the host that has its place, if there is one (``ctl intercept``)."""
     is_prepared: bool = False
     """Whether the newest attempt is ready to start."""
     is_removing: bool = False
@@ -127,6 +131,11 @@ class Container:
     """Held while an attempt is created, started, cleaned up or removed."""
     saved_state: str = ""
     """The content of its state file."""
+
+    def set_process(self, status: cri.ContainerStatus, pid: int, cgroup: str) -> None:
+        """Record the first process of the running attempt."""
+        self.pid, self.cgroup, self.state.started_at = pid, cgroup, status.started_at
+        self.interceptor = status.message if status.reason == interception.REASON else ""
 
     @property
     def sandbox_id(self) -> str:

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Literal
 
+from knarr.containers import interception
 from knarr.containers.docker_responses import Port
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.cri_runtime.engine.filters import Filters
@@ -81,6 +82,7 @@ def to_inspect_response(
             "Container": container.cri_id,
             "Attempt": attempt,
             "Cgroup": container.cgroup,
+            **({"ServedBy": container.interceptor} if container.interceptor else {}),
         },
     }
 
@@ -162,6 +164,8 @@ def status_text(container: Container) -> str:
     if container.is_running:
         if container.is_paused:
             health = "Paused"
+        elif container.interceptor:
+            health = interception.REASON
         elif state.health:
             health = state.health["Status"]
         else:

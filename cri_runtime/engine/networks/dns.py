@@ -19,6 +19,7 @@ from knarr.cri_runtime.network.ruleset import PRIORITY_DSTNAT
 from knarr.dns import server
 from knarr.dns.upstream import PORT, NoResponse, Upstream
 from knarr.linux import nft, resolver
+from knarr.linux.addresses import source_address
 from knarr.linux.conntrack import TCP, UDP
 from knarr.linux.host_access import HOST_NAMES
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
@@ -52,6 +53,8 @@ class View:
     """The address of the cluster DNS, if the container uses the cluster's names."""
     host_address: str = ""
     """The address of the host, if the container can reach it."""
+    localhost_dns: str = ""
+    """The address of the cluster DNS for the names below .localhost, such as those of ``ctl dev``."""
 
 
 def find(name: str, kind: int, view: View) -> server.LookupResult | None:
@@ -84,6 +87,11 @@ def to_cluster_name(name: str) -> str:
     return {0: f"{name}.default.svc.{ZONE}", 1: f"{name}.svc.{ZONE}"}.get(name.count("."), "") if name else ""
 
 
+def _is_for_local_cluster(query: bytes, cluster_dns: str) -> bool:
+    """Whether a query is for a name below .localhost, and the cluster runs: only then is its address local."""
+    return b"\x09localhost\x00" in query.lower() and source_address(cluster_dns) == cluster_dns
+
+
 class _NamespaceUpstream(Upstream):
     """Queries ``servers`` from a network namespace."""
 
@@ -108,10 +116,13 @@ class _Forwarder(Upstream):
 
     async def resolve(self, query: bytes, tcp: bool = False) -> bytes:
         view = self._view()
-        if view.cluster_dns:
-            with suppress(NoResponse, DNSError, UnicodeError):
-                if response := await self._query_cluster(view.cluster_dns, DNSRecord.parse(query), tcp):
-                    return response
+        with suppress(NoResponse, DNSError, UnicodeError):
+            if view.cluster_dns and (
+                response := await self._query_cluster(view.cluster_dns, DNSRecord.parse(query), tcp)
+            ):
+                return response
+            if view.localhost_dns and _is_for_local_cluster(query, view.localhost_dns):
+                return await _NamespaceUpstream(self._netns, [view.localhost_dns]).resolve(query, tcp)
         if view.servers or view.is_internal:
             return await _NamespaceUpstream(self._netns, view.servers).resolve(query, tcp)
         return await super().resolve(query, tcp)

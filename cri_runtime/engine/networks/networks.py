@@ -323,7 +323,9 @@ class Networks:
         named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_dns(network)}
         cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
         host_address = self.host_gateway(client.ips(gateway)) if (gateway := client.gateway) else ""
-        return dns.View(named, container.host["Dns"] or (), gateway is None, cluster_dns, host_address)
+        servers = container.host["Dns"] or ()
+        localhost_dns = self._runtime.config.get("cluster_dns", "") if gateway and not servers else ""
+        return dns.View(named, servers, gateway is None, cluster_dns, host_address, localhost_dns)
 
     # --- the API
 

@@ -141,6 +141,8 @@ class HealthMonitor:
 
     async def _test(self, container: Container, check: HealthCheck) -> tuple[int, str]:
         """Run the test once. Return its exit code (-1 if it has none) and its output. Raises Conflict."""
+        if container.interceptor:  # it may be at a breakpoint, and the image may lack the test's program
+            return 0, f"Not checked: the container is served by {container.interceptor}"
         command = self._execs.create(container, {"Cmd": check.command, "AttachStdout": True, "AttachStderr": True})
         output, is_timed_out = b"", False
         task = self._execs.start(command, tap := OutputBuffer((STDOUT, STDERR)), stays=False)

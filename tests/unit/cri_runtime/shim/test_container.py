@@ -21,7 +21,8 @@ def test_an_exit_noticed_before_the_start_is_recorded_on_disk(tmp_path: Path) ->
         local, (-1, -1, -1), lambda response: reports.extend(response), lambda status: reports.append(status["state"])
     )
     peer.close()  # as exec does; the process is killed before the supervisor notices
-    container.on_reaped(137)
+    container.release()
+    container.record_exit(137)
     assert reports == ["ok", "exited"]
     status = json.loads((tmp_path / "status.json").read_text())
     assert (status["state"], status["exit_code"]) == ("exited", 137)

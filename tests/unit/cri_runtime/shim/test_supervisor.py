@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -59,7 +60,7 @@ def test_an_exit_reaches_every_container_that_claims_the_pid(supervisor: Supervi
     codes: list[int] = []
     supervisor._execs.append(SimpleNamespace(on_child_exit=lambda pid, code: True))
     for name in ("one", "other"):
-        supervisor._containers[name] = SimpleNamespace(pid=FIRST, waiting=False, on_reaped=codes.append)
+        supervisor._containers[name] = Mock(pid=FIRST, waiting=False, has_successor=False, record_exit=codes.append)
     supervisor._on_child_exit(FIRST, 137)
     assert codes == [137, 137]
 

@@ -1,0 +1,73 @@
+"""The ``ctl intercept`` command: its flags, and the order of its steps."""
+
+import os
+import shutil
+import socket
+from collections.abc import Sequence
+from functools import partial
+from pathlib import PurePath
+
+from knarr.ctl.client.context import Context
+from knarr.ctl.intercept import rules
+from knarr.ctl.intercept.program import Program, User
+from knarr.ctl.intercept.runtimes import Runtimes
+from knarr.ctl.intercept.session import Session
+from knarr.ctl.intercept.workloads import PROTOCOLS, find_workload
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.durations import parse_duration
+
+
+@cli.command()
+def intercept(
+    context: Context,
+    container: str = cli.option(
+        "-c", "--container", default="", help="Container name; default the pod's default or first container."
+    ),
+    ports: Sequence[str] = cli.option(
+        "--port",
+        multiple=True,
+        metavar="PORT[/udp]",
+        help="Also send the traffic for this port to the program's localhost; repeatable.",
+    ),
+    timeout: str = cli.option(
+        "--timeout", default="2m", metavar="TIME", help="How long to wait for the container; 0 means no timeout."
+    ),
+    name: str = cli.argument(metavar="TYPE/NAME"),
+    command: Sequence[str] = cli.argument(nargs=-1, metavar="-- COMMAND [ARG...]"),
+) -> int:
+    """Run a program of this host in the place of a workload's container, and exit with its code.
+
+    The program has your files, toolchain and terminal, and the container's variables, volumes, service account, network
+    and traffic. A debugger's port opens on this host's localhost. When the program ends, the container starts again.
+
+    \b
+        ctl intercept deployment/operator -- go run ./cmd
+        ctl intercept deployment/web -- node --inspect server.js
+        ctl intercept container/shop-api-1 -- uvicorn app:app --reload
+    """
+    if not command:
+        fail(f"specify the program to run, such as: ctl intercept {name} -- python app.py")
+    if not shutil.which(command[0]):
+        fail(f"cannot run {command[0]}: this host has no such program. Check its name, and your PATH")
+    requested, timeout_s = {*map(parse_port, ports)}, parse_duration(timeout) or float("inf")
+    runtimes = Runtimes(context)
+    workload, user = find_workload(context, name, container, runtimes), User.current()
+    # Arguments may contain secrets, and everyone who may read the pod sees this.
+    description = f"{PurePath(command[0]).name} on the host {socket.gethostname()} (ctl intercept, pid {os.getpid()})"
+    gets_traffic = partial(rules.gets_traffic, declared=workload.ports, requested=requested)
+    runtimes.become_root()
+    program = Program(command, user)
+    runtimes.set_terms(program.pid, description, rules.forwardable_ports(workload.ports, requested))
+    session = Session(workload, runtimes, program)
+    replica = session.take_over(timeout_s)
+    cli.echo(f"{workload.name} is served by {command[0]} on this host", err=True)
+    return session.run(replica, gets_traffic)
+
+
+def parse_port(text: str) -> rules.ServicePort:
+    """Raises CtlError."""
+    number, _, protocol = text.partition("/")
+    if not (number.isdecimal() and 0 < int(number) < 65536 and protocol.lower() in PROTOCOLS):
+        fail(f"--port {text} is not a valid port: use a number from 1 to 65535, such as 8000 or 53/udp")
+    return PROTOCOLS[protocol.lower()], int(number)

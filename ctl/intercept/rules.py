@@ -1,0 +1,105 @@
+"""Decides what a workload may give to a program of the host, and who may start one. Pure.
+
+A workload's spec comes from the API, and the program has the user's files. So the spec must not choose the code that
+the program loads, neither by a variable nor by a mount, and must not lead traffic to its debugger.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from fnmatch import fnmatchcase
+from pathlib import PurePosixPath
+from socket import IPPROTO_TCP
+
+from knarr.ctl.local.host.port_forwarder.plan import Port
+from knarr.ctl.local.host.port_forwarder.sockets import FIRST_EPHEMERAL
+
+SESSION_VARIABLES = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "PWD", "TERM", "TMPDIR", "DISPLAY", "XDG_*")
+"""They describe the user's session, so the host's values stay."""
+TOOLCHAIN_VARIABLES = (
+    *("LD_PRELOAD", "LD_LIBRARY_PATH", "LD_AUDIT", "GCONV_PATH", "OPENSSL_CONF", "OPENSSL_MODULES", "KUBECONFIG"),
+    *("BASH_*", "SHELLOPTS", "PS4", "ZDOTDIR", "EDITOR", "PAGER", "BROWSER", "MAKEFLAGS", "MAKEFILES"),
+    *("GIT_CONFIG*", "GIT_SSH*", "GIT_EXEC_PATH", "GIT_ASKPASS", "SSH_ASKPASS", "SSH_AUTH_SOCK"),
+    *("VIRTUAL_ENV", "CONDA_*", "PIP_*", "UV_*", "POETRY_*", "DEBUGPY_*", "PYDEVD_*"),
+    *("PYTHONPATH", "PYTHONHOME", "PYTHONSTARTUP", "PYTHONUSERBASE", "PYTHONWARNINGS", "PYTHONBREAKPOINT"),
+    *("PYTHONPYCACHEPREFIX", "PYTHONPLATLIBDIR", "NODE_OPTIONS", "NODE_PATH", "NPM_CONFIG_*", "npm_config_*"),
+    *("GOROOT", "GOPATH", "GOBIN", "GOFLAGS", "GOENV", "GOPROXY", "GOTOOLCHAIN", "GOCACHE*", "GOMODCACHE", "GOWORK"),
+    *("CC", "CXX", "CGO_*", "CARGO_*", "RUSTUP_*", "RUSTC*", "RUSTFLAGS", "DOTNET_ROOT", "DOTNET_STARTUP_HOOKS"),
+    *("JAVA_HOME", "JAVA_OPTS", "*JAVA_OPTIONS", "JAVA_TOOL_OPTIONS", "CLASSPATH", "MAVEN_*", "GRADLE_*"),
+    *("RUBYOPT", "RUBYLIB", "GEM_*", "BUNDLE_*", "PERL5*", "PERLLIB", "PHPRC", "PHP_INI_*"),
+)
+"""They select code to run. In a container, they refer to the toolchain of its image."""
+SYSTEM_PATHS = (
+    *("/bin", "/sbin", "/lib*", "/nix", "/proc", "/sys", "/dev", "/run/user"),
+    *(f"{prefix}/{name}" for prefix in ("/usr", "/usr/local") for name in ("bin", "sbin", "lib*", "include")),
+    *(f"/etc/{name}" for name in ("ld.so.*", "profile*", "bash*", "zsh*", "python*", "alternatives", "ssh")),
+    *(f"/etc/{name}" for name in ("passwd", "group", "nsswitch.conf", "gitconfig", "pip.conf", "ssl/openssl.cnf")),
+)
+"""The host's programs and libraries, and the files that choose among them."""
+DEBUGGER_PORTS = frozenset({2345, 5005, 5678, 9229})
+"""The usual ports of Delve, Java, debugpy and Node."""
+
+ServicePort = tuple[int, int]
+"""A protocol, such as ``socket.IPPROTO_TCP``, and a port number."""
+
+
+def why_not_owner(user: int, runtime_user: int | None) -> str:
+    """Why a user may not intercept; empty if they may. ``runtime_user`` is None if the socket refuses them."""
+    if user == runtime_user:
+        return ""
+    if user == 0:
+        return "this cluster runs without root: use it as its user, without sudo"
+    return "only the user who runs this cluster may intercept its workloads: if that is root, use sudo"
+
+
+def merge_environment(host: Mapping[str, str], container: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
+    """The program's variables, and the names of the container's toolchain variables that it does not get."""
+    withheld = sorted(name for name in container if _matches(name, TOOLCHAIN_VARIABLES))
+    merged = dict(host)
+    merged.pop("KUBECONFIG", None)  # clients prefer it to the service account
+    for name, value in container.items():
+        if name not in withheld and not _matches(name, SESSION_VARIABLES):
+            merged[name] = value
+    return merged, withheld
+
+
+def user_paths(directory: str, variables: Mapping[str, str]) -> list[str]:
+    """The directories of the user's code: the working directory, the home, and the toolchains in PATH."""
+    paths = [directory, variables.get("HOME", ""), variables.get("VIRTUAL_ENV", "")]
+    for entry in map(PurePosixPath, variables.get("PATH", "").split(":")):
+        is_toolchain = entry.name == "bin" and str(entry.parent) not in ("/", "/usr", "/usr/local")
+        paths.append(str(entry.parent if is_toolchain else entry))
+    return [path for path in paths if path.startswith("/") and path != "/"]
+
+
+def protected_by(target: str, own_paths: Iterable[str]) -> str:
+    """The path of the host that a mount at ``target`` would cover or change; empty if there is none."""
+    parts = PurePosixPath(target).parts
+    for path in own_paths:
+        if all(mine == theirs for mine, theirs in zip(parts, PurePosixPath(path).parts, strict=False)):
+            return path
+    for pattern in SYSTEM_PATHS:
+        if all(map(fnmatchcase, parts, PurePosixPath(pattern).parts)):
+            return pattern
+    return ""
+
+
+def gets_traffic(port: Port, declared: Collection[ServicePort], requested: Collection[ServicePort]) -> bool:
+    """Whether the workload's traffic goes to a port on which the program listens only on localhost.
+
+    ``declared`` are the ports of the workload, and ``requested`` those that the user has added.
+    """
+    if (port.protocol, port.number) in requested:
+        return True
+    if port.protocol == IPPROTO_TCP and port.number in DEBUGGER_PORTS:
+        return False
+    if declared or requested:
+        return (port.protocol, port.number) in declared
+    return port.number < FIRST_EPHEMERAL  # as a Compose service may, it declares none
+
+
+def forwardable_ports(declared: Collection[ServicePort], requested: Collection[ServicePort]) -> set[int]:
+    """The ports that clients of the API may reach with ``port-forward``, which connects to localhost."""
+    return {number for _, number in declared} - DEBUGGER_PORTS | {number for _, number in requested}
+
+
+def _matches(name: str, patterns: Iterable[str]) -> bool:
+    return any(fnmatchcase(name, pattern) for pattern in patterns)

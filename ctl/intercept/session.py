@@ -1,0 +1,140 @@
+"""One interception: waits for the containers to stop, starts the program, and serves it until either ends."""
+
+import asyncio
+import os
+import select
+import signal
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from knarr.control.client import errors
+from knarr.cri_runtime.linux.mount_members import stop_members
+from knarr.ctl.intercept.program import Program
+from knarr.ctl.intercept.runtimes import Runtimes
+from knarr.ctl.intercept.traffic import Traffic
+from knarr.ctl.intercept.workloads import Workload
+from knarr.ctl.lib.defaults import INTERCEPT_LOST_CODE
+from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.port_forwarder.plan import Port
+from knarr.linux import compat
+from knarr.linux.paths import Held
+from knarr.protos.knarr.pods_pb2 import InterceptResponse
+from knarr.rpc.blocking_client import CallFailed, run_blocking
+
+Replica = InterceptResponse.Replica
+
+STOPPING_POLL_S, PORTS_POLL_S, REPLICAS_POLL_S = 0.02, 0.05, 0.5
+NOTICE_AFTER_S = 2
+GRACE_S = 10
+"""How long the program may take to exit after SIGTERM."""
+
+
+class Session:
+    """The process that runs this holds the lease. Its exit is all that is needed to end the interception."""
+
+    def __init__(self, workload: Workload, runtimes: Runtimes, program: Program) -> None:
+        self._workload, self._runtimes, self._program = workload, runtimes, program
+        self._selectors: list[dict[str, str]] = []
+
+    def take_over(self, timeout_s: float) -> Replica:
+        """Wait until no replica runs its own program, and return the one in whose place the program will run.
+
+        Raises CtlError, ApiError.
+        """
+        name, started_at = self._workload.name, time.monotonic()
+        listed_at, is_announced = started_at, False
+        self._selectors = self._workload.selectors()
+        replicas = self._claim()
+        self._workload.start()
+        while not (replicas and all(replica.stand_in_pid for replica in replicas)):
+            now = time.monotonic()
+            if now - started_at > timeout_s:
+                fail(f"{name} has no running container on this host after {timeout_s:g}s: see 'ctl why {name}'")
+            if now - started_at > NOTICE_AFTER_S and not is_announced:
+                cli.echo(f"Waiting for the containers of {name} to {'stop' if replicas else 'be created'}", err=True)
+                is_announced = True
+            if now - listed_at > REPLICAS_POLL_S:
+                self._selectors, listed_at = self._workload.selectors(), now
+                if not self._selectors:
+                    fail(f"{name} no longer has a container")
+            time.sleep(REPLICAS_POLL_S / 2 if is_announced else STOPPING_POLL_S)
+            replicas = self._claim()
+        return replicas[-1]  # during a rollout, the older ones are about to be deleted
+
+    def _claim(self) -> list[Replica]:
+        try:
+            return run_blocking(self._runtimes.claim(self._selectors))
+        except CallFailed as err:
+            raise CtlError(f"cannot intercept {self._workload.name}: {err.details}") from err
+
+    def run(self, replica: Replica, gets_traffic: Callable[[Port], bool]) -> int:
+        """Run the program in the place of a replica, and return the exit code for ``ctl``. Raises Failure, OSError."""
+        with (
+            Held(compat.pidfd_open(replica.stand_in_pid)) as stand_in,
+            Held(compat.pidfd_open(self._program.pid)) as program,
+        ):
+            traffic = Traffic(self._program.namespace, replica.stand_in_pid, replica.is_host_network, gets_traffic)
+            self._program.start(replica)
+            try:
+                asyncio.run(self._serve(traffic, replica, (stand_in, program)))
+            finally:
+                is_lost = _has_exited(stand_in)
+                for number in (signal.SIGINT, signal.SIGTERM):
+                    signal.signal(number, signal.SIG_IGN)
+                stop_members(self._program.namespace, GRACE_S)
+        code = self._program.wait()
+        if is_lost:
+            cli.echo(f"The program was stopped, because its container of {self._workload.name} was.", err=True)
+            return INTERCEPT_LOST_CODE
+        cli.echo(f"The program has exited with code {code}, so {self._workload.name} starts again.", err=True)
+        return code
+
+    async def _serve(self, traffic: Traffic, primary: Replica, pidfds: tuple[int, ...]) -> None:
+        """Return when one of the processes has exited, or ``ctl`` is asked to stop."""
+        loop, is_over = asyncio.get_running_loop(), asyncio.Event()
+        for pidfd in pidfds:
+            loop.add_reader(pidfd, is_over.set)
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) != signal.SIG_IGN:
+                loop.add_signal_handler(number, is_over.set)
+        # The terminal sends these to the program too, which decides what they mean.
+        for number in (signal.SIGINT, signal.SIGQUIT):
+            loop.add_signal_handler(number, lambda: None if _is_in_foreground() else is_over.set())
+        async with asyncio.TaskGroup() as tasks:
+            followers = [
+                tasks.create_task(_follow_ports(traffic)),
+                tasks.create_task(self._follow_replicas(traffic, primary)),
+            ]
+            await is_over.wait()
+            for task in followers:
+                task.cancel()
+
+    async def _follow_replicas(self, traffic: Traffic, primary: Replica) -> None:
+        while True:
+            with suppress(CtlError):  # the runtime is restarting, and its supervisors keep the lease meanwhile
+                replicas = await asyncio.to_thread(self._renew)
+                traffic.set_replicas({replica.stand_in_pid for replica in replicas} - {0, primary.stand_in_pid})
+            await asyncio.sleep(REPLICAS_POLL_S)
+
+    def _renew(self) -> list[Replica]:
+        with suppress(errors.ApiError, CtlError, OSError):  # the known replicas stay claimed
+            self._selectors = self._workload.selectors()
+        return self._claim()
+
+
+async def _follow_ports(traffic: Traffic) -> None:
+    while True:
+        traffic.poll()
+        await asyncio.sleep(PORTS_POLL_S)
+
+
+def _has_exited(pidfd: int) -> bool:
+    return bool(select.select([pidfd], [], [], 0)[0])
+
+
+def _is_in_foreground() -> bool:
+    with suppress(OSError), Held(os.open("/dev/tty", os.O_RDONLY | os.O_CLOEXEC)) as terminal:
+        return os.tcgetpgrp(terminal) == os.getpgrp()
+    return False

@@ -1,0 +1,136 @@
+"""Connects the ports on which the program listens to the workload's other replicas, and to the host.
+
+The program is in the network of one replica, so that replica's traffic needs no help, unless the program listens only
+on localhost (``loopback.py``). The other replicas, and the host's localhost, get the port forwarder's relays.
+"""
+
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from socket import IPPROTO_TCP
+from typing import NamedTuple
+
+from knarr.cri_runtime.linux.mount_members import members
+from knarr.cri_runtime.linux.namespace import setns
+from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay, Side
+from knarr.ctl.intercept.loopback import Redirects
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, LOCALHOST6, Port, is_loopback
+from knarr.ctl.local.host.port_forwarder.sockets import FIRST_EPHEMERAL, Listeners, NetworkNamespace
+from knarr.ctl.local.state.addresses import interfaces
+from knarr.linux import netns, procfs
+from knarr.linux.constants import CLONE_NEWNET
+
+
+class Plan(NamedTuple):
+    """Sockets of the program, by where their clients are."""
+
+    redirected: set[Port]
+    """On localhost, for the clients of its own replica."""
+    shared: set[Port]
+    """For the clients of the other replicas."""
+    private: set[Port]
+    """For the host's localhost, such as those of a debugger."""
+
+
+def plan_ports(listening: Iterable[Port], gets_traffic: Callable[[Port], bool]) -> Plan:
+    """Pure. Of several sockets with one number, that on all addresses counts, and otherwise one of IPv4."""
+    best: dict[tuple[int, int], Port] = {}
+    for port in sorted(listening, key=lambda port: (is_loopback(port.address), port.address)):
+        best.setdefault((port.protocol, port.number), port)
+    local = {port for port in best.values() if is_loopback(port.address)}
+    redirected = set(filter(gets_traffic, local))
+    private = {port for port in best.values() if port.protocol == IPPROTO_TCP and not gets_traffic(port)}
+    return Plan(redirected, {*best.values()} - local | redirected, private)
+
+
+class Traffic:
+    """Follows the sockets of the program in the mount ``namespace``, whose network is that of the process ``pid``."""
+
+    def __init__(self, namespace: int, pid: int, is_host_network: bool, gets_traffic: Callable[[Port], bool]) -> None:
+        """Raises OSError."""
+        self._namespace, self._is_host_network, self._gets_traffic = namespace, is_host_network, gets_traffic
+        self._host, self._pod = Side(), _network_of(pid)
+        self._listeners, self._redirects = self._pod.call(Listeners), self._pod.call(Redirects)
+        self._replicas: dict[int, NetworkNamespace] = {}
+        self._relays: dict[tuple[Side, Port, Port], Relay] = {}
+        self._plan = Plan(set(), set(), set())
+        self._reported: set[str] = set()
+
+    def poll(self) -> None:
+        """Catch up with the sockets that the program has opened or closed. Raises OSError."""
+        now = time.monotonic()
+        if self._listeners.may_have_changed(now) and self._listeners.refresh(now):
+            self._plan = plan_ports(_own_ports(self._namespace, self._listeners.ports), self._gets_traffic)
+            self._reconcile()
+
+    def set_replicas(self, pids: Collection[int]) -> None:
+        """Take the traffic of the other replicas, whose stand-ins these are."""
+        self._replicas = {pid: network for pid, network in self._replicas.items() if pid in pids}
+        for pid in set(pids) - self._replicas.keys():
+            with suppress(FileNotFoundError, ProcessLookupError):  # it has just been stopped
+                self._replicas[pid] = _network_of(pid)
+        self._reconcile()  # also retries the ports that were in use
+
+    def _reconcile(self) -> None:
+        plan = self._plan
+        desired: set[tuple[Side, Port, Port]] = set()
+        for port in plan.redirected - self._redirect_in_kernel(plan.redirected):
+            addresses = (str(interface.ip) for interface in self._pod.call(interfaces))
+            desired |= {(self._pod, port._replace(address=address), port) for address in addresses}
+        for network in self._replicas.values():
+            desired |= {(network, port._replace(address=ANY), port) for port in plan.shared}
+        if not self._is_host_network:
+            desired |= {(self._host, port._replace(address=LOCALHOST), port) for port in plan.private}
+        for key in self._relays.keys() - desired:
+            self._relays.pop(key).close()
+        for key in desired - self._relays.keys():
+            self._open(*key)
+        for port in sorted(plan.redirected):
+            self._report(f"The workload's traffic goes to {port}")
+
+    def _redirect_in_kernel(self, ports: set[Port]) -> set[Port]:
+        """Returns the ports for which that has worked. The host's own network is never changed."""
+        ports = {port for port in ports if port.address != LOCALHOST6 and not self._is_host_network}
+        try:
+            self._pod.call(self._redirects.update, ports)
+        except OSError:
+            return set()
+        return ports
+
+    def _open(self, side: Side, port: Port, target: Port) -> None:
+        server = LOCALHOST if target.address == ANY else target.address, target.number
+
+        def choose(client: Endpoint, local: Endpoint) -> Hop:
+            return Hop(self._pod, server)
+
+        is_notable = side is self._host and is_loopback(target.address) and port.number < FIRST_EPHEMERAL
+        try:
+            self._relays[side, port, target] = Relay(side, port.protocol, port[1:], choose)
+        except OSError as err:
+            if is_notable or side is not self._host:
+                place = "this host" if side is self._host else "a replica"
+                self._report(f"Warning: cannot listen on {port} of {place}: {err.strerror}. Use another port")
+            return
+        if is_notable:
+            self._report(f"{port} is open on this host, and gets none of the workload's traffic")
+
+    def _report(self, text: str) -> None:
+        if text not in self._reported:
+            self._reported.add(text)
+            cli.echo(text, err=True)
+
+
+def _network_of(pid: int) -> NetworkNamespace:
+    with netns.opened(f"/proc/{pid}/ns/net") as namespace:
+        return NetworkNamespace(partial(setns, namespace, CLONE_NEWNET))
+
+
+def _own_ports(namespace: int, ports: Mapping[int, Port]) -> list[Port]:
+    """Those of a pod's ports, by inode, that belong to the program and not to a sidecar or a relay."""
+    files: set[str] = set()
+    for pid in members(namespace):
+        with suppress(OSError):  # it has exited
+            files.update(procfs.open_files(pid))
+    return [port for inode, port in ports.items() if f"socket:[{inode}]" in files]

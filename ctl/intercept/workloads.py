@@ -1,0 +1,148 @@
+"""Finds the containers and the ports of what the user has named: a workload of the cluster, or of the engine."""
+
+from collections.abc import Iterator, Sequence
+from socket import IPPROTO_TCP, IPPROTO_UDP
+from typing import Any, Protocol
+
+from knarr.control.api import meta
+from knarr.control.client import Client
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.docker import engine
+from knarr.ctl.client.objects.pods import WORKLOADS, container_of, resolve_object, selector_text
+from knarr.ctl.intercept.rules import ServicePort
+from knarr.ctl.intercept.runtimes import Runtimes
+from knarr.ctl.lib.errors import fail
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.rpc.blocking_client import run_blocking
+
+PROTOCOLS = {"": IPPROTO_TCP, "tcp": IPPROTO_TCP, "udp": IPPROTO_UDP}
+ENGINE_PREFIX = "container/"
+COMPOSE_LABELS = tuple(f"com.docker.compose.{name}" for name in ("project", "service", "oneoff"))
+
+
+class Workload(Protocol):
+    """All replicas of one container. The methods block, and raise CtlError or ApiError."""
+
+    name: str
+    ports: set[ServicePort]
+    """They are read only once, so that a later change in the API cannot expose another port of the program."""
+
+    def selectors(self) -> list[dict[str, str]]:
+        """The CRI labels of each replica that exists now."""
+
+    def start(self) -> None:
+        """Start the replicas that would otherwise stay stopped. They are claimed, so their programs do not run."""
+
+
+def find_workload(context: Context, name: str, container: str, runtimes: Runtimes) -> Workload:
+    """Raises CtlError, ApiError."""
+    if name.startswith(ENGINE_PREFIX):
+        if container:
+            fail(f"-c selects a container of a pod: omit it for {name}")
+        return EngineWorkload(engine.connect(context), name.removeprefix(ENGINE_PREFIX))
+    if not context.is_own_cluster() or context.server:
+        fail(
+            f"only workloads of the cluster in {context.layout.state_dir} can be intercepted, but "
+            f"{context.target().server} is selected: omit --context, --server and --kubeconfig"
+        )
+    client = context.client(blocking=True)
+    owner = run_blocking(resolve_object(client, name, context.current_namespace()))
+    workload = PodWorkload(client, owner, container)
+    local = runtimes.pod_uids()
+    for pod in workload.pods:
+        if pod.status.podIP and pod.metadata.uid not in local:
+            fail(
+                f"pod {pod.metadata.name} runs on another host ({pod.spec.nodeName}), and would keep serving: "
+                "schedule all pods of the workload on this host, such as with a nodeSelector"
+            )
+    return workload
+
+
+class PodWorkload:
+    """A pod, or a controller of pods."""
+
+    def __init__(self, client: Client, owner: Any, container: str) -> None:
+        self._client, self._owner = client, owner
+        self.name = f"{owner.DESCRIPTOR.name.lower()}/{owner.metadata.name}"
+        if not isinstance(owner, core.Pod) and f"{owner.DESCRIPTOR.name.lower()}s" not in (*WORKLOADS, "replicasets"):
+            fail(f"{self.name} is not a workload: name a Deployment, a StatefulSet, a DaemonSet, a Job or a pod")
+        pods = self.pods = self._list_pods()
+        if not pods:
+            fail(f"{self.name} has no pods: scale it up, or see 'ctl why {self.name}'")
+        self._container = container_of(pods[0], container)
+        if not any(spec.name == self._container for spec in pods[0].spec.containers):
+            fail(f"{self._container} is an init container or an ephemeral one, which cannot be intercepted")
+        services = run_blocking(client.list(core.Service, owner.metadata.namespace)).items
+        self.ports = {port for pod in pods for port in ports_of(pod, self._container, services)}
+
+    def selectors(self) -> list[dict[str, str]]:
+        """See :class:`Workload`."""
+        container = {"io.kubernetes.container.name": self._container}
+        return [{"io.kubernetes.pod.uid": pod.metadata.uid, **container} for pod in self._list_pods()]
+
+    def start(self) -> None:
+        """Nothing to do: the kubelet starts them."""
+
+    def _list_pods(self) -> list[core.Pod]:
+        owner, namespace = self._owner, self._owner.metadata.namespace
+        controllers = [owner]
+        if isinstance(owner, core.Pod):
+            selector: dict[str, Any] = {"field_selector": f"metadata.name={owner.metadata.name}"}
+        else:
+            selector = {"label_selector": selector_text(owner)}
+        if isinstance(owner, apps.Deployment):
+            sets = run_blocking(self._client.list(apps.ReplicaSet, namespace, **selector)).items
+            controllers = [item for item in sets if meta.is_controlled_by(item, owner)]
+        pods = run_blocking(self._client.list(core.Pod, namespace, **selector)).items
+        return [pod for pod in pods if is_replica(pod, controllers)]
+
+
+def is_replica(pod: core.Pod, controllers: Sequence[Any]) -> bool:
+    """Whether a pod is one of these objects or belongs to one, and is meant to run. Labels prove nothing. Pure."""
+    is_own = any(pod.metadata.uid == item.metadata.uid or meta.is_controlled_by(pod, item) for item in controllers)
+    return is_own and not meta.is_deleting(pod) and not meta.pod_is_finished(pod)
+
+
+def ports_of(pod: core.Pod, container: str, services: Sequence[core.Service]) -> Iterator[ServicePort]:
+    """The ports that a container declares, and those to which Services send the pod's traffic. Pure."""
+    ports = [
+        (port.protocol, port.containerPort)
+        for spec in pod.spec.containers
+        for port in spec.ports
+        if spec.name == container
+    ]
+    for service in services:
+        if service.spec.selector and service.spec.selector.items() <= pod.metadata.labels.items():
+            ports += [(port.protocol, port.targetPort.intVal) for port in service.spec.ports]  # 0 for a named port
+    for protocol, number in ports:
+        if number and protocol.lower() in PROTOCOLS:
+            yield PROTOCOLS[protocol.lower()], number
+
+
+class EngineWorkload:
+    """A container of the engine, with the other replicas of its Compose service."""
+
+    def __init__(self, client: engine.Client, name: str) -> None:
+        self._client, self.name = client, f"{ENGINE_PREFIX}{name}"
+        details = client.inspect_container(engine.path_of(name))
+        self._id, labels = details["Id"], details["Config"].get("Labels") or {}
+        is_service = labels.get(COMPOSE_LABELS[-1]) == "False"
+        self._labels = [f"{key}={labels.get(key, '')}" for key in COMPOSE_LABELS] if is_service else []
+        config: Any = details["Config"]
+        exposed = (text.partition("/") for text in config.get("ExposedPorts") or ())
+        self.ports = {(PROTOCOLS[protocol], int(number)) for number, _, protocol in exposed if protocol in PROTOCOLS}
+
+    def selectors(self) -> list[dict[str, str]]:
+        """See :class:`Workload`."""
+        return [{"dev.knarr/container": summary["Id"]} for summary in self._list()]
+
+    def start(self) -> None:
+        """See :class:`Workload`."""
+        for summary in self._list():
+            if summary["State"] in ("created", "exited", "restarting"):
+                self._client.post(f"{engine.path_of(summary['Id'])}/start")
+
+    def _list(self) -> list[Any]:
+        filters = {"label": self._labels} if self._labels else {"id": [self._id]}
+        return self._client.list_containers(all=True, filters=filters)
