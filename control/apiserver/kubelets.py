@@ -214,7 +214,7 @@ def _to_api_error(err: grpc.aio.AioRpcError) -> errors.ApiError:
 
 
 def _unavailable(cause: object) -> errors.ApiError:
-    if "CERTIFICATE_VERIFY_FAILED" in str(cause):
+    if isinstance(cause, ssl.SSLCertVerificationError):
         remedy = "set serverTLSBootstrap: true in its configuration and restart it"
         return errors.Unavailable(f"the kubelet's certificate is not signed by the cluster's CA: {remedy} ({cause})")
     return errors.Unavailable(f"the kubelet is not responding: {cause}")
@@ -251,7 +251,7 @@ class HttpKubelet:
             async with asyncio.timeout(timeout_s), aclosing(self._get(f"{self._url}/stats/summary", {})) as chunks:
                 return stats_of(json.loads(b"".join([data async for data in chunks])))
         except (TimeoutError, ValueError) as err:
-            raise _unavailable(str(err) or "timeout") from err
+            raise _unavailable(err if str(err) else "timeout") from err
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
         """See Kubelet."""

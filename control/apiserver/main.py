@@ -314,7 +314,7 @@ def tls_of(flags: str, cert: Path | None, key: Path | None, ca: Path | None) -> 
         return None
     if cert is None or key is None or ca is None:
         raise SystemExit(f"error: the {flags}... flags need certificate, key and CA together")
-    return TLS(cert, key, ca)
+    return TLS(cert, key, ca, go_rules=True)
 
 
 async def serve(args: argparse.Namespace) -> None:

@@ -58,7 +58,7 @@ def _options_of(args: argparse.Namespace) -> apiserver.Options:
         store_tls=apiserver.tls_of("--etcd", args.etcd_certfile, args.etcd_keyfile, args.etcd_cafile),
         listen="",
         rest_listen=f"{host}:{args.secure_port}",
-        tls=TLS(args.tls_cert_file, args.tls_private_key_file, args.client_ca_file),
+        tls=TLS(args.tls_cert_file, args.tls_private_key_file, args.client_ca_file, go_rules=True),
         service_cidr=str(services),
         node_ports=args.service_node_port_range,
         store_prefix=args.etcd_prefix.removesuffix(ETCD_PREFIX),

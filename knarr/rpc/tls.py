@@ -24,6 +24,8 @@ class TLS:
     """Whether a server requires client certificates signed by ``ca``. If not, it asks for none."""
     tokens: bool = False
     """With ``mutual``: whether clients may also come without a certificate, since they can send a token."""
+    go_rules: bool = False
+    """Whether to verify peers as Go does, since users may bring their certificates. OpenSSL's rules load faster."""
 
     def server_credentials(self) -> ssl.SSLContext:
         """Return a server's TLS context. New connections use changed files. Raises OSError for an unusable file."""
@@ -40,7 +42,7 @@ class TLS:
         """
         for path in (self.ca, self.cert, self.key):
             path.open("rb").close()  # ssl's error would not name the missing file
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context = _empty_context() if self.go_rules else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         file = self.ca
         try:
@@ -59,16 +61,23 @@ class TLS:
         return grpc.ssl_channel_credentials(self.ca.read_bytes(), self.key.read_bytes(), self.cert.read_bytes())
 
 
-def default_context(
-    purpose: ssl.Purpose = ssl.Purpose.SERVER_AUTH, cafile: str | None = None, cadata: str | None = None
-) -> ssl.SSLContext:
-    """Like ``ssl.create_default_context``, but accept the same CAs as Go programs do, on every Python version.
+def default_context(cafile: str | Path | None = None, cadata: str | None = None) -> ssl.SSLContext:
+    """Return a client's context that verifies servers as Go does, with these CAs or else the system's.
 
-    Python 3.13 rejects CAs without key usage or key identifiers, which the guides of Harbor and Kubernetes produce.
+    Raises OSError if the file or text has no certificate.
     """
-    context = ssl.create_default_context(purpose, cafile=cafile, cadata=cadata)
-    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = _empty_context()
+    if cafile or cadata:
+        context.load_verify_locations(cafile or None, cadata=cadata)
+    else:
+        context.load_default_certs()
     return context
+
+
+def _empty_context() -> ssl.SSLContext:
+    from knarr.rpc.x509.client_context import ClientContext  # imported here: most commands do not need it
+
+    return ClientContext()
 
 
 class Reloading(Generic[T]):
@@ -103,6 +112,10 @@ class ReloadingServerContext(ssl.SSLContext):
         if tls.mutual:
             self.verify_mode = ssl.CERT_OPTIONAL if tls.tokens else ssl.CERT_REQUIRED
             self.load_verify_locations(tls.ca)
+        if tls.mutual and tls.go_rules:
+            from knarr.rpc.x509.client_certificates import verify_clients
+
+            verify_clients(self, tls.ca.read_bytes())
         self.sni_callback = _select_context  # also called for clients that send no server name
 
     def set_alpn_protocols(self, alpn_protocols: Iterable[str]) -> None:

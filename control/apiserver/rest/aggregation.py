@@ -10,7 +10,7 @@ import logging
 import ssl
 import time
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -36,7 +36,6 @@ from knarr.control.apiserver.store.backends import (
     SLICES,
     load_ca_bundle,
     service_address,
-    trust_candidates,
 )
 from knarr.control.apiserver.store.storage import key_of, prefix_of
 from knarr.control.client.http.messages import JSON, Reply
@@ -70,8 +69,6 @@ class Aggregator:
         """The resources that each available API service serves, from its APIResourceList."""
         self._documents: dict[str, dict[str, Any]] = {}
         """The entry of each API service in the index of OpenAPI v3 documents."""
-        self._signers: dict[str, bytes] = {}
-        """The CA of an API service's bundle that has signed its server, if the whole bundle does not verify that."""
         self._checked: dict[str, tuple[tuple[str, ...], float]] = {}
         """For each API service, the versions of the objects on which the last check was based, and when that was."""
 
@@ -141,9 +138,7 @@ class Aggregator:
         address, number = service_address(self._registry.feed, spec.service.namespace, spec.service.name, port)
         host = f"[{address}]" if ":" in address else address
         written_at = tuple(self._tls.written_at()) if self._tls else ()
-        signer = self._signers.get(service.metadata.name)
-        bundle = signer if signer and signer in spec.caBundle else spec.caBundle
-        context = _context(bundle, spec.insecureSkipTLSVerify, self._tls, written_at)
+        context = _context(spec.caBundle, spec.insecureSkipTLSVerify, self._tls, written_at)
         name = f"{spec.service.name}.{spec.service.namespace}.svc"
         return URL(f"https://{host}:{number}{path}", encoded=True), context, name
 
@@ -209,7 +204,6 @@ class Aggregator:
             for name in self._resources.keys() - {service.metadata.name for service in services}:
                 del self._resources[name]
                 self._documents.pop(name, None)
-                self._signers.pop(name, None)
             await asyncio.gather(*(self._check(service) for service in services if self._is_due(service)))
             if services:
                 await feed.reach(seen + 1, CHECK_S)
@@ -237,7 +231,7 @@ class Aggregator:
         name, error = service.metadata.name, ""
         path = f"/apis/{service.spec.group}/{service.spec.version}"
         try:
-            resource_list = await self._discover(service, path)
+            resource_list = await self._read(service, path)
             if resource_list.get("kind") != "APIResourceList":
                 raise ValueError(f"the response to {path} is not an APIResourceList")
             self._resources[name] = resource_list["resources"]
@@ -253,18 +247,6 @@ class Aggregator:
             except errors.ApiError as err:
                 log.debug("cannot write the status of an API service", extra={"name": name, "cause": err.message})
         return error
-
-    async def _discover(self, service: APIService, path: str) -> dict[str, Any]:
-        """Like ``_read``, but if the server's certificate is not accepted, find the CA for this and later requests."""
-        try:
-            return await self._read(service, path)
-        except aiohttp.ClientConnectorCertificateError:
-            for candidate in trust_candidates(service.spec.caBundle):
-                self._signers[service.metadata.name] = candidate
-                with suppress(aiohttp.ClientConnectorCertificateError, ValueError):
-                    return await self._read(service, path)
-            self._signers.pop(service.metadata.name, None)
-            raise
 
     async def _read(self, service: APIService, path: str, method: str = "GET") -> dict[str, Any]:
         """The response to the aggregator's own request. Raises as ``_call`` does, and ValueError unless it is 200."""

@@ -1,12 +1,8 @@
 """Find and verify the servers behind a service, for requests that the apiserver itself sends."""
 
-import base64
 import random
-import re
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import suppress
-from itertools import islice
 from typing import Any, Protocol
 
 from knarr.control.api import errors
@@ -19,9 +15,6 @@ from knarr.rpc.tls import default_context
 
 SERVICES, SLICES = by_name("services"), by_name("endpointslices")
 SERVICE_LABEL = "kubernetes.io/service-name"
-CAS_TRIED_MAX = 8
-"""Each costs a TLS handshake, and a bundle may hold all public CAs."""
-CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
 
 
 class ExtensionServers(Protocol):
@@ -47,26 +40,10 @@ def load_ca_bundle(bundle: bytes) -> ssl.SSLContext:
     """
     if not bundle:
         return default_context()
-    context = None
-    for text in CERTIFICATE.findall(bundle):
-        with suppress(ssl.SSLError, ValueError):
-            if not (der := base64.b64decode(text)):
-                continue
-            if context is None:
-                context = default_context(cadata=ssl.DER_cert_to_PEM_cert(der))
-            else:
-                context.load_verify_locations(cadata=der)
-    if context is None:
-        raise ValueError("unable to load root certificates: the caBundle has no certificate in PEM format")
-    return context
-
-
-def trust_candidates(bundle: bytes) -> list[bytes]:
-    """The bundles to try in turn, until one verifies the server: the whole one, then each further CA on its own.
-
-    Of several CAs with the same name, as during a rotation, OpenSSL tries only the first.
-    """
-    return [bundle, *(match[0] for match in islice(CERTIFICATE.finditer(bundle), 1, CAS_TRIED_MAX))]
+    try:
+        return default_context(cadata=bundle.decode(errors="replace"))
+    except ssl.SSLError as err:
+        raise ValueError("unable to load root certificates: the caBundle has no certificate in PEM format") from err
 
 
 def service_address(feed: Feed, namespace: str, name: str, port: int) -> tuple[str, int]:

@@ -3,13 +3,12 @@
 import json
 import posixpath
 import ssl
-from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from knarr.control.api.serialization.scalars import JSON
-from knarr.control.apiserver.store.backends import load_ca_bundle, service_address, trust_candidates
+from knarr.control.apiserver.store.backends import load_ca_bundle, service_address
 from knarr.control.apiserver.store.feed import Feed
 from knarr.protos.k8s import apiextensions_v1_pb2 as apiextensions
 
@@ -65,12 +64,14 @@ class WebhookClient:
             "allow_redirects": False,
         }
         try:
-            async with await self._post(url, client.caBundle, options) as response:
+            async with self._session.post(url, ssl=_tls_context(client.caBundle), **options) as response:
                 text = b""
                 while part := await response.content.read(RESPONSE_BYTES_MAX - len(text)):
                     text += part
         except TimeoutError as err:
             raise OSError(f'Post "{display_url}": context deadline exceeded') from err
+        except aiohttp.ClientConnectorCertificateError as err:
+            raise OSError(f'Post "{display_url}": tls: {err.certificate_error}') from err
         except aiohttp.ClientError as err:
             raise OSError(f'Post "{display_url}": {err}') from err
         if not 200 <= response.status <= 206:
@@ -79,18 +80,6 @@ class WebhookClient:
         if not isinstance(data, dict):
             raise ValueError(f'Post "{display_url}": the response is not an object')
         return data
-
-    async def _post(self, url: str, bundle: bytes, options: dict[str, Any]) -> Any:
-        """Send a request to a server that any CA of the bundle has signed. A failed handshake has sent nothing."""
-        from aiohttp import ClientConnectorCertificateError
-
-        try:
-            return await self._session.post(url, ssl=_tls_context(bundle), **options)
-        except ClientConnectorCertificateError:
-            for certificate in trust_candidates(bundle)[1:]:
-                with suppress(ClientConnectorCertificateError, ValueError):
-                    return await self._session.post(url, ssl=_tls_context(certificate), **options)
-            raise
 
     def _address(self, client: "WebhookClientConfig | apiextensions.WebhookClientConfig") -> tuple[str, str]:
         """(URL, host for its certificate) of a webhook. The host is empty if the URL has it. Raises Unavailable."""

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from knarr.control.api.errors import Unauthorized
 from knarr.control.client.kubeconfig import pem_file, plugin_command
 from knarr.formats.text import decode_text
+from knarr.rpc.x509.client_context import ClientContext
 from knarr.storage.user_files import read_file, read_repeatably
 
 if TYPE_CHECKING:
@@ -160,12 +161,7 @@ class Credentials:
     def context(self) -> ssl.SSLContext:
         """The TLS settings. Raises OSError for an unusable file, Unauthorized if the plugin fails."""
         login = self.login
-        context = (
-            _ServerNameContext(login.server_name) if login.server_name else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        )
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Go, the CA may be an intermediate one
-        context.hostname_checks_common_name = False  # also as in Go
+        context = _ServerNameContext(login.server_name) if login.server_name else ClientContext()
         if login.is_unverified:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
@@ -209,13 +205,11 @@ class Credentials:
 CERTIFICATE_FIELDS = ("clientCertificateData", "clientKeyData")
 
 
-class _ServerNameContext(ssl.SSLContext):
+class _ServerNameContext(ClientContext):
     """Verifies the server's certificate against a name that differs from the server's address."""
 
-    def __new__(cls, name: str) -> "_ServerNameContext":
-        return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
-
     def __init__(self, name: str) -> None:
+        super().__init__()
         self._name = name
 
     def wrap_socket(self, *args: Any, **options: Any) -> ssl.SSLSocket:

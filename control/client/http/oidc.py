@@ -11,6 +11,8 @@ from urllib.error import HTTPError
 from urllib.parse import quote_plus, urlencode
 from urllib.request import Request, urlopen
 
+from knarr.rpc.tls import default_context
+
 RENEW_MARGIN_S = 10.0
 TIMEOUT_S = 30.0
 
@@ -47,8 +49,7 @@ class OidcProvider:
         config, issuer = self._config, self._config["idp-issuer-url"].rstrip("/")
         try:
             data = b64decode(config.get("idp-certificate-authority-data", "")).decode() or None
-            tls = ssl.create_default_context(cafile=config.get("idp-certificate-authority"), cadata=data)
-            tls.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN
+            tls = default_context(config.get("idp-certificate-authority"), data)
             url = _fetch(Request(f"{issuer}/.well-known/openid-configuration"), tls)["token_endpoint"]
             response = self._exchange(url, tls)
             refresh_token = response.get("refresh_token") or config["refresh-token"]

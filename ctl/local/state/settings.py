@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, asdict, dataclass, fields
+from dataclasses import MISSING, asdict, dataclass, fields, replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
@@ -438,7 +438,8 @@ def store_of(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None
     """The URLs at which clients of the store reach it, and their credentials. Pure."""
     if not settings.store:
         return [f"https://{settings.store_client}"], layout.tls(STORE_CLIENT)
-    return settings.store.split(","), layout.tls(ETCD) if settings.store.startswith("https:") else None
+    tls = replace(layout.tls(ETCD), go_rules=True) if settings.store.startswith("https:") else None
+    return settings.store.split(","), tls
 
 
 def write_settings(layout: Layout, settings: Settings) -> None:

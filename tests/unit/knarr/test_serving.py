@@ -17,7 +17,7 @@ from support.waiting import until_async
 from knarr.installation.release import release
 from knarr.rpc.http2 import connection
 from knarr.rpc.serving import AddressInUse, new_server, open_channel, running
-from knarr.rpc.tls import TLS, default_context
+from knarr.rpc.tls import TLS
 
 
 async def test_reflection_lists_the_services(tmp_path: Path) -> None:
@@ -146,34 +146,6 @@ async def test_a_stopping_server_does_not_wait_for_an_idle_tls_client(tmp_path: 
         await until_async(lambda: server.connections)
         async with asyncio.timeout(connection.CLOSE_TIMEOUT_S - 2):
             await server.stop(60)
-
-
-def test_an_authority_without_extensions_is_trusted_where_python_is_strict(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    recipe = """
-    openssl req -x509 -newkey ed25519 -nodes -subj /CN=ca -keyout ca.key -out ca.crt
-    openssl req -newkey ed25519 -nodes -subj /CN=a.test -keyout a.key |
-        openssl x509 -req -CA ca.crt -CAkey ca.key -CAcreateserial -out a.crt
-    """
-    subprocess.run(["sh", "-ec", recipe], cwd=tmp_path, check=True, capture_output=True)
-    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    server.load_cert_chain(tmp_path / "a.crt", tmp_path / "a.key")
-
-    def handshake(client: ssl.SSLContext) -> None:
-        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-        client_end = client.wrap_bio(to_client, to_server, server_hostname="a.test")
-        for end in (client_end, server.wrap_bio(to_server, to_client, server_side=True)):
-            with suppress(ssl.SSLWantReadError):
-                end.do_handshake()
-        client_end.do_handshake()
-
-    strict = ssl.create_default_context(cafile=tmp_path / "ca.crt")
-    strict.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
-    with pytest.raises(ssl.SSLCertVerificationError):
-        handshake(strict)
-    monkeypatch.setattr(ssl, "create_default_context", lambda *_, **__: strict)
-    handshake(default_context())
 
 
 async def test_a_call_on_a_closed_channel_does_not_reach_grpcio(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,76 @@
+"""Makes a server's TLS context verify client certificates by Go's rules.
+
+A server cannot ask for a certificate without OpenSSL's verifier. But Python's message callback sees the client's chain
+just before that verifier does, and can replace the connection's context, which holds the trusted certificates:
+
+| Go's rules | the new context trusts | so OpenSSL |
+| --- | --- | --- |
+| accept the chain | the client's own certificate | accepts it, once the client has proved that it has the key |
+| reject it | nothing | rejects it |
+
+OpenSSL still rejects RSA keys of less than 2048 bits, and usages that do not explicitly allow a client's signature.
+The new context has no callback, so the rest of the connection is not slower.
+"""
+
+import ssl
+from datetime import UTC, datetime
+from functools import lru_cache, partial
+from typing import Any
+
+from knarr.rpc.x509.certificate import Certificate, read_bundle
+from knarr.rpc.x509.chains import CLIENT_AUTH, UntrustedError, verify
+
+HANDSHAKE, CERTIFICATE, FINISHED = 22, 11, 20
+OP_NO_RX_CERTIFICATE_COMPRESSION = 1 << 34
+
+
+def verify_clients(context: ssl.SSLContext, bundle: bytes) -> None:
+    """Accept those client certificates that lead to a certificate of the PEM bundle."""
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if ssl.OPENSSL_VERSION_INFO >= (3, 2):  # a compressed chain would be a different message
+        context.options |= OP_NO_RX_CERTIFICATE_COMPRESSION
+    context._msg_callback = partial(_on_message, [*read_bundle(bundle)])  # type: ignore[attr-defined]
+
+
+def _on_message(
+    roots: list[Certificate], connection: Any, direction: str, version: int, content: int, type_: int, data: bytes
+) -> None:
+    if direction != "read" or content != HANDSHAKE or type_ not in (CERTIFICATE, FINISHED):
+        return
+    presented = _read_chain(data, version) if type_ == CERTIFICATE else []  # a resumed session has no chain
+    try:
+        verify(presented, roots, datetime.now(UTC), CLIENT_AUTH)
+        trusted = presented[0]
+    except UntrustedError:
+        trusted = b""
+    connection.context = _context_trusting(trusted, connection.context.verify_mode)
+
+
+@lru_cache(maxsize=64)
+def _context_trusting(certificate: bytes, mode: ssl.VerifyMode) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.verify_mode = mode
+    if certificate:
+        context.load_verify_locations(cadata=certificate)
+    return context
+
+
+def _read_chain(message: bytes, version: int) -> list[bytes]:
+    """The certificates of a Certificate message (RFC 8446, section 4.4.2). OpenSSL rejects a malformed one later."""
+    is_tls13 = version == ssl.TLSVersion.TLSv1_3
+    body = message[4:]
+    if is_tls13:
+        _, body = _split_vector(body, 1)  # the context of the request
+    entries, _ = _split_vector(body, 3)
+    chain = []
+    while entries:
+        certificate, entries = _split_vector(entries, 3)
+        chain.append(certificate)
+        if is_tls13:
+            _, entries = _split_vector(entries, 2)  # extensions
+    return chain
+
+
+def _split_vector(data: bytes, length_bytes: int) -> tuple[bytes, bytes]:
+    end = length_bytes + int.from_bytes(data[:length_bytes])
+    return data[length_bytes:end], data[end:]

@@ -1,0 +1,152 @@
+"""Each client that verifies a user's server applies Go's rules, before it sends anything.
+
+tests/contract/envtest/test_certificate_chains.py compares the rules themselves with those of kube-apiserver.
+"""
+
+import asyncio
+import random
+import socket
+import ssl
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from support.certificate_chains import HOST, Chain
+
+from knarr.control.apiserver.main import tls_of
+from knarr.control.apiserver.store.backends import load_ca_bundle
+from knarr.control.client.http.login import Credentials, Login
+from knarr.cri_runtime.images.client.trust import Trust
+from knarr.rpc.tls import TLS, default_context
+from knarr.rpc.x509.certificate import read_bundle
+from knarr.rpc.x509.chains import SERVER_AUTH, UntrustedError, verify
+
+CLIENTS: dict[str, Callable[[Path, Path], ssl.SSLContext]] = {
+    "caBundle": lambda ca, _: load_ca_bundle(ca.read_bytes()),
+    "kubeconfig": lambda ca, _: Credentials(Login("https://a", ca=ca)).context(),
+    "registry": lambda ca, _: Trust((ca,)).for_aiohttp(),
+    "etcd and kubelets": lambda ca, pair: tls_of("--store", pair, pair, ca).client_context(),
+    "others": lambda ca, _: default_context(cafile=ca),
+}
+VERDICTS = {"named as its CA": True, "rotated root": True, "only a common name": False, "for DNS:other": False}
+"""OpenSSL's differ for all but the last."""
+
+
+def receive(server: ssl.SSLContext, plain: socket.socket) -> bytes:
+    plain.settimeout(30)
+    with plain, suppress(OSError), server.wrap_socket(plain, server_side=True) as secure:
+        return secure.recv(100)
+    return b""
+
+
+def send_blocking(client: ssl.SSLContext, plain: socket.socket) -> None:
+    with client.wrap_socket(plain, server_hostname=HOST) as secure:
+        secure.sendall(b"secret")
+
+
+def send_without_handshake(client: ssl.SSLContext, plain: socket.socket) -> None:
+    with client.wrap_socket(plain, server_hostname=HOST, do_handshake_on_connect=False) as secure:
+        secure.sendall(b"secret")
+
+
+def send_async(client: ssl.SSLContext, plain: socket.socket) -> None:
+    async def send() -> None:
+        reader, writer = await asyncio.open_connection(sock=plain, ssl=client, server_hostname=HOST)
+        writer.write(b"secret")
+        with suppress(ConnectionError):
+            await reader.read()
+        writer.transport.abort()
+
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        runner.run(send())
+
+
+def is_accepted(chain: Chain, client: ssl.SSLContext, directory: Path, send: Callable = send_blocking) -> bool:
+    """Whether the client accepts a server with this chain. If not, the server must have received nothing."""
+    server = chain.context(ssl.PROTOCOL_TLS_SERVER, directory)
+    server.num_tickets = 0  # the client may have closed its socket by then
+    ours, theirs = socket.socketpair()
+    with ThreadPoolExecutor() as pool:
+        received = pool.submit(receive, server, theirs)
+        try:
+            with ours:
+                send(client, ours)
+        except ssl.SSLCertVerificationError:
+            assert received.result() == b""
+            return False
+    assert received.result() == b"secret"
+    return True
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_each_client_has_the_rules_of_go(client: str, tmp_path: Path) -> None:
+    for number, (trait, expected) in enumerate(VERDICTS.items()):
+        chain, ca = Chain("", trait), tmp_path / f"{number}.crt"
+        ca.write_bytes(chain.bundle)
+        context = CLIENTS[client](ca, Chain("client").write(tmp_path / "client.pem"))
+        assert is_accepted(chain, context, tmp_path) is expected, trait
+
+
+@pytest.mark.parametrize("send", [send_blocking, send_without_handshake, send_async])
+def test_nothing_is_sent_to_a_rejected_server(send: Callable, tmp_path: Path) -> None:
+    trusted, impostor = Chain("", "named as its CA"), Chain("", "named as its CA")
+    client = default_context(cadata=trusted.bundle.decode())
+    assert is_accepted(trusted, client, tmp_path, send)
+    assert not is_accepted(impostor, client, tmp_path, send)
+
+
+@pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
+def test_the_systems_cas_apply_only_without_others(variable: str, tmp_path: Path, monkeypatch) -> None:
+    chain, file = Chain(""), tmp_path / "system" / "ca.crt"
+    assert not is_accepted(chain, default_context(), tmp_path)
+    file.parent.mkdir()
+    file.write_bytes(chain.bundle)
+    monkeypatch.setenv(variable, str(file if variable == "SSL_CERT_FILE" else file.parent))
+    assert is_accepted(chain, default_context(), tmp_path)
+    assert not is_accepted(chain, default_context(cadata=Chain("other").bundle.decode()), tmp_path)
+
+
+def test_a_client_that_was_accepted_once_needs_its_chain_again(tmp_path: Path) -> None:
+    """The server caches contexts that trust a client's own certificate."""
+    chain, ca = Chain(""), tmp_path / "ca.crt"
+    ca.write_bytes(chain.bundle)
+    pair = chain.write(tmp_path / "server.pem")
+    server = TLS(pair, pair, ca, go_rules=True).server_credentials()
+    server.num_tickets = 0
+
+    def exchange() -> bytes:
+        client = chain.context(ssl.PROTOCOL_TLS_CLIENT, tmp_path)
+        client.load_verify_locations(ca)
+        ours, theirs = socket.socketpair()
+        with ThreadPoolExecutor() as pool:
+            received = pool.submit(receive, server, theirs)
+            with ours, suppress(OSError):
+                send_blocking(client, ours)
+        return received.result()
+
+    assert exchange() == b"secret"
+    del chain.presented[1]
+    assert exchange() == b""
+
+
+def test_a_damaged_certificate_is_rejected_without_another_error() -> None:
+    chain = Chain("", "ca: permits DNS:svc", "with email and URI", "required policy is mapped", "RSA-PSS")
+    roots, chooser = [*read_bundle(chain.bundle)], random.Random(1)
+    verify(chain.presented, roots, datetime.now(UTC), SERVER_AUTH, HOST)
+    for index, certificate in enumerate(chain.presented):
+        for position in range(len(certificate)):
+            damaged = bytearray(certificate)
+            damaged[position] ^= 1 << chooser.randrange(8)
+            presented = [*chain.presented[:index], bytes(damaged), *chain.presented[index + 1 :]]
+            with pytest.raises(UntrustedError):
+                verify(presented, roots, datetime.now(UTC), SERVER_AUTH, HOST)
+
+
+def test_the_search_is_bounded() -> None:
+    chain = Chain("", "ca: forged")
+    presented = [chain.presented[0], *[chain.presented[1]] * 60]
+    with pytest.raises(UntrustedError, match="more than 100"):
+        verify(presented, read_bundle(chain.bundle), datetime.now(UTC), SERVER_AUTH)
