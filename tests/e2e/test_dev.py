@@ -29,7 +29,7 @@ pytestmark = [
 
 TIMEOUT_S = 120
 INTERRUPTED_OPEN = re.compile(
-    r"(ctl/main.py:\d+: ResourceWarning: unclosed <(ssl|socket).*\n"
+    r"(ctl/main.py:\d+: ResourceWarning: unclosed <(ssl|socket|knarr.rpc.x509).*\n"
     r"|ResourceWarning: unclosed .*\n +(with |return io.open))"
     r".*\nResourceWarning: En"
 )
@@ -283,7 +283,8 @@ def test_a_terminal_shows_the_services_and_takes_keys(app: Directory, place: str
     app.sh("ctl up && ctl image tag tools late-base")
     command = ["ctl", "dev", namespace, f"--run-on={place}", "web"]
     with in_terminal([*app.host.as_user, "env", f"--chdir={app.path}", *command]) as terminal:
-        terminal.expect("1 web     ready      http://127.0.0.1:8300\n2 worker  ready\n[all]")
+        terminal.expect("1 web     ready      http://127.0.0.1:8300 https://web.")
+        terminal.expect("\n2 worker  ready\n[all]")
         terminal.expect("\nworker  | worker up")
         assert not re.search("not ready|COPY|created|starting|building|unused", terminal.text())
         terminal.press("s")

@@ -93,6 +93,8 @@ def test_projects_of_one_name_get_their_own_urls_on_pods_and_on_the_engine(host:
     assert "several projects" in first.sh("ctl url --https web", check=False)
     in_pod = f'ctl exec deployment/web -- python3 -c "{FETCH}" {other_url} "$(cat ca.crt)"'
     assert "two/shop by https" in first.sh(in_pod)
+    in_container = f'ctl container exec $(ctl container ls -q) python3 -c "{FETCH}" {url} "$(cat ca.crt)"'
+    assert "one/shop by https" in first.sh(in_container)
 
     first.sh("ctl create ingress own --rule='own.test/*=web-local:8500'")
     port = port_of(host) or ":443"
