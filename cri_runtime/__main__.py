@@ -38,6 +38,7 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument(
         "--registries", type=Path, metavar="FILE", help="TOML file with registry mirrors, CAs and credentials"
     )
+    flags.add_argument("--certs-dir", type=Path, metavar="DIR", help="another certs.d directory, which is read first")
     flags.add_argument(
         "--cni-conf-dir",
         type=Path,

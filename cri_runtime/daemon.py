@@ -73,6 +73,7 @@ class Config:
     state: Path
     listen: str = "unix:///run/knarr/cri.sock"
     registries: Path | None = None
+    certs_dir: Path | None = None
     cni_conf_dir: Path | None = None
     cni_bin_dir: Path = Path("/opt/cni/bin")
     pod_cidr: str = "10.244.0.0/24"
@@ -123,7 +124,8 @@ async def serve(config: Config) -> None:
         stack.callback(records.close)
         network = make_network(config)
         stack.push_async_callback(network.aclose)
-        images = await stack.enter_async_context(open_images(config.root / "images", config.registries))
+        opened = open_images(config.root / "images", config.registries, certs_dir=config.certs_dir)
+        images = await stack.enter_async_context(opened)
         images.builder.cache_limit.bytes_max = config.build_cache_max_size
         images.store.make_room = functools.partial(make_room, config.root)
         runtime = RuntimeState(config.root, config.state, records, detect(), images.store, network, zygote)

@@ -10,7 +10,7 @@ import os
 import sys
 
 from knarr.ctl.client import warm
-from knarr.ctl.client.context import Context
+from knarr.ctl.client.context import RUNTIME_CHOICES, Context
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
 from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
@@ -31,6 +31,7 @@ SECTIONS = {
         "dev": ("knarr.ctl.dev.command:dev", "Build and deploy an app, and update it when you save a file"),
         "intercept": ("knarr.ctl.intercept.command:intercept", "Run a program of this host in a workload's place"),
         "url": ("knarr.ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
+        "kind": ("knarr.ctl.admin.kind.commands:kind", "Create and delete named clusters, with kind's commands"),
         "test-cluster": ("knarr.ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
     },
     "Docker": {
@@ -91,6 +92,7 @@ SECTIONS = {
     },
     "Diagnose": {
         "status": ("knarr.ctl.admin.status:status", "Show the health, uptime and memory of all components"),
+        "clusters": ("knarr.ctl.admin.clusters:clusters", "List the default cluster and the named ones"),
         "doctor": ("knarr.ctl.admin.doctor:doctor", "Check whether this host can run a cluster"),
         "tree": ("knarr.ctl.verbs.insight.tree:tree", "Show what an object owns, or the path of a request to a pod"),
         "trace": ("knarr.ctl.verbs.insight.trace:trace", "Show a timeline of what all components did for a pod"),
@@ -134,7 +136,7 @@ The first screen must be enough for a user's first day, so add rarer commands fu
 HOST_COMMANDS = {
     "up", "down", "join", "status", "upgrade", "recover", "backup", "metrics", "enter", "doctor", "env", "example",
     "demo", "lab", "kustomize", "cri", "container", "compose", "image", "store", "completion", "options",
-    "envtest", "test-cluster", "pytest-path", "trust",
+    "envtest", "test-cluster", "pytest-path", "trust", "kind", "clusters",
 }
 # fmt: on
 """The commands that work on this host, and not as a user of the selected context's cluster."""
@@ -150,7 +152,7 @@ PORTABLE_HOST_COMMANDS = {
 }
 LINUX_COMMANDS = (HOST_COMMANDS - PORTABLE_HOST_COMMANDS) | {"leave", "dev", "intercept"}
 """The commands that run or manage containers on this host."""
-QUIET_COMMANDS = (PORTABLE_HOST_COMMANDS - {"store"}) | {"__complete", "help"}
+QUIET_COMMANDS = (PORTABLE_HOST_COMMANDS - {"store"}) | {"__complete", "help", "kind"}
 """The commands that do not depend on the local cluster, and so print no warnings about it."""
 CLUSTER_FLAGS = {
     "context_name": "--context",
@@ -171,6 +173,7 @@ FLAGS = (
         metavar="DIR",
         help="Directory of the cluster of 'ctl up' [$KNARR_STATE_DIR, else /var/lib/knarr or ~/.local/share/knarr].",
     ),
+    option("--cluster", "cluster_name", metavar="NAME", help="A cluster of 'ctl clusters', in place of --state-dir."),
     option(
         "--runtime-endpoint",
         "-r",
@@ -238,6 +241,8 @@ def run(words: Sequence[str]) -> Any:
         return echo(f"ctl version {release()} (knarr)")
     try:
         command, context, values = read(ROOT, words, Context)
+        if context.cluster_name is not None:
+            _select_cluster(context, context.cluster_name)
         if context.command_path[0] in HOST_COMMANDS:
             _check_cluster_flags(context)
         _warn_of_interruptions(context)
@@ -253,6 +258,17 @@ def run(words: Sequence[str]) -> Any:
         if not (plugin := find_plugin(words)):
             raise
         return exec_plugin(plugin)
+
+
+def _select_cluster(context: Context, name: str) -> None:
+    """Replace the state directory by that of a named cluster. Raises CtlError."""
+    from knarr.ctl.local.state.named_clusters import state_dir_of
+
+    if vars(context).get("state_dir") not in (None, os.environ.get("KNARR_STATE_DIR")):
+        raise UsageError("--cluster and --state-dir both select a cluster: omit one of them")
+    context.state_dir = state_dir_of(name)
+    for variable in ("KNARR_STATE_DIR", *RUNTIME_CHOICES):  # 'ctl env' may have set them for another cluster
+        os.environ.pop(variable, None)
 
 
 def _check_cluster_flags(context: Context) -> None:

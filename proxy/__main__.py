@@ -10,10 +10,18 @@ if __name__ == "__main__":  # the imports below need Linux
 
     exit_unless_linux("the service proxy")
 
+from knarr.network.published_ports import PublishedPort
 from knarr.proxy.hosts.wireguard import Key
 from knarr.proxy.planning.manifests import ManifestError
+from knarr.proxy.planning.node_networks import NodeNetworks
 from knarr.proxy.serve import DRAIN_S, ClusterDNS, serve
 from knarr.rpc.serving import TLS, add_flags, configure_logging, require_root, run
+
+
+def published_port(text: str) -> tuple[str, PublishedPort]:
+    """The value of ``--publish``. Raises ValueError."""
+    node, _, port = text.partition("=")
+    return node, PublishedPort.parse(port)
 
 
 def parser() -> argparse.ArgumentParser:
@@ -112,6 +120,19 @@ def parser() -> argparse.ArgumentParser:
         help="with --local-ca: serve the HTTPS names of 'ctl dev' on this port of 127.0.0.1, if it is free; repeatable",
     )
     p.add_argument(
+        "--node-networks",
+        action="store_true",
+        help="every node has its own network: serve node ports there, and not on the addresses of this host",
+    )
+    p.add_argument(
+        "--publish",
+        metavar="NODE_IP=[ADDRESS:]HOST_PORT:NODE_PORT[/udp]",
+        type=published_port,
+        action="append",
+        default=[],
+        help="with --node-networks: forward a port of this host to a port of a node; repeatable",
+    )
+    p.add_argument(
         "--forwarded-ports-file",
         metavar="FILE",
         type=Path,
@@ -192,6 +213,7 @@ def main() -> None:
                 localhost=options.localhost_ports,
                 local_ca=options.local_ca,
                 dev_ports=options.dev_port,
+                node_networks=NodeNetworks(options.publish) if options.node_networks else None,
                 forwarded_ports=options.forwarded_ports_file,
                 more_servers=options.apiservers_file,
                 kernel_path=options.kernel_path,

@@ -24,6 +24,7 @@ from knarr.proxy.hosts.routes import follow as follow_routes
 from knarr.proxy.hosts.wireguard import Key
 from knarr.proxy.kernel.table import KernelTable
 from knarr.proxy.planning import manifests
+from knarr.proxy.planning.node_networks import NodeNetworks
 from knarr.proxy.planning.services import Listener
 from knarr.proxy.policy.enforcer import Enforcer
 from knarr.proxy.status_api import SERVICE, Proxy, describe
@@ -74,6 +75,7 @@ async def serve(
     localhost: bool = False,
     local_ca: Path | None = None,
     dev_ports: Sequence[int] = (),
+    node_networks: NodeNetworks | None = None,
 ) -> None:
     """Run the node's proxy until canceled; then stop accepting, drain, and remove the routes.
 
@@ -97,6 +99,7 @@ async def serve(
         localhost: also serve load balancers on 127.0.0.1, where their ports are free.
         local_ca: the directory of the CA for ``.localhost`` and ``.test`` names. It is created when it is needed.
         dev_ports: the ports of 127.0.0.1 for the HTTPS names of ``ctl dev``, where they are free. Needs ``local_ca``.
+        node_networks: the published ports, if every node has its own network.
     Raises:
         RouteError, AddressInUse, manifests.ManifestError: it cannot start; nothing is left behind.
     """
@@ -127,7 +130,7 @@ async def serve(
                     client = selected or Client(server, tls=tls, field_manager="kube-proxy", more_servers=more_servers)
                     source = _watch_apiserver(
                         client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports,
-                        OfflineAddress(routes), forwarded_ports, localhost, local_ca, dev_ports,
+                        OfflineAddress(routes), forwarded_ports, localhost, local_ca, dev_ports, node_networks,
                     )  # fmt: skip
                 try:
                     async with asyncio.TaskGroup() as tasks:
@@ -165,6 +168,7 @@ async def _watch_apiserver(
     localhost: bool,
     local_ca: Path | None,
     dev_ports: Sequence[int],
+    node_networks: NodeNetworks | None,
 ) -> None:
     async with client, asyncio.TaskGroup() as tasks:
         enforcer = Enforcer(client, networks)
@@ -182,6 +186,7 @@ async def _watch_apiserver(
             localhost=localhost,
             local_ca=local_ca,
             dev_ports=dev_ports,
+            node_networks=node_networks,
         )
         addresses.on_silent = watch.avoid
         firewall.others[enforcer.table] = watch.renew_policies

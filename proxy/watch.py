@@ -36,10 +36,13 @@ from knarr.proxy.hosts import routes
 from knarr.proxy.hosts.lan import LanAddresses
 from knarr.proxy.ingress.addresses import Addresses
 from knarr.proxy.ingress.dev_names import DevNames, ports_left_by
-from knarr.proxy.ingress.plan import is_http_service
+from knarr.proxy.ingress.plan import INGRESS_SERVICE, is_http_service
 from knarr.proxy.ingress.watch import IngressWatch
 from knarr.proxy.localhost import LocalhostPorts
 from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners, plan_node_ports
+from knarr.proxy.planning.node_networks import OWNER as PUBLISHED
+from knarr.proxy.planning.node_networks import NodeNetworks
+from knarr.proxy.planning.services import ANY_IPV4
 from knarr.proxy.planning.services import (
     Listener,
     backends_of,
@@ -74,7 +77,7 @@ class ServiceWatch:
     ``dns`` is the address of the cluster DNS if this node serves it. Once its service has a selector and ready pods,
     they take over. ``addresses`` are the service addresses on the hosts' LAN. ``zone`` is the cluster domain. With
     ``host_ports``, ingresses are also served at the host's own addresses. With ``localhost``, load balancers are also
-    served on 127.0.0.1. ``local_ca`` and ``dev_ports`` are those of ``serve``.
+    served on 127.0.0.1. ``local_ca``, ``dev_ports`` and ``node_networks`` are those of ``serve``.
     """
 
     def __init__(
@@ -92,6 +95,7 @@ class ServiceWatch:
         localhost: bool = False,
         local_ca: Path | None = None,
         dev_ports: Sequence[int] = (),
+        node_networks: NodeNetworks | None = None,
     ) -> None:
         self._dev_ports = dev_ports
         self._zone, self._has_host_ports = zone, host_ports
@@ -99,6 +103,7 @@ class ServiceWatch:
         self.host_addresses: list[str] = []
         self._plane = plane
         self._localhost = LocalhostPorts(plane) if localhost else None
+        self._node_networks = node_networks
         self._enforcer = enforcer
         self._executors = executors
         self._addresses = addresses
@@ -124,7 +129,7 @@ class ServiceWatch:
         self._conflicts = Conflicts(self._events, self.service)
         plane.on_conflict = report = self._conflicts.report
         self._health_ports = HealthPorts(report)
-        http_addresses = Addresses(plane.redirects, report)
+        http_addresses = Addresses(plane.redirects, report, self._node_port_addresses)
         plane.other_failures = http_addresses.failures
         self._ingresses = IngressWatch(
             client, self, http_addresses, self._first_connections.note, str(local_ca or ""), self._dev_names
@@ -160,6 +165,7 @@ class ServiceWatch:
                     self._enforcer.filter_bridges(self._executors.kernel.clients)
                     self._plan_all()
                 await self._step()
+                self._keep_published()
                 self._keep_localhost()
                 self._executors.keep()
                 is_done = self._enforcer.enforce()
@@ -222,6 +228,15 @@ class ServiceWatch:
         if self._localhost is not None:
             self._localhost.keep(self._services.list())
 
+    def _node_port_addresses(self, port: int) -> list[str]:
+        if self._node_networks is None:
+            return [ANY_IPV4]
+        return self._node_networks.addresses_for("TCP", port, self._sites)
+
+    def _keep_published(self) -> None:
+        if self._node_networks is not None and self._node_networks.published:
+            self._plane.replace(PUBLISHED, self._node_networks.plan_published(self._services.list(), INGRESS_SERVICE))
+
     def renew_addresses(self) -> None:
         """Reread the host's own addresses."""
         if self._has_host_ports:
@@ -265,7 +280,10 @@ class ServiceWatch:
                     replace(listener, backends=without_silent(listener.backends, self.silent)) for listener in listeners
                 ]
             outside = self._plan_outside(key, service, slices, endpoints)
-            self._executors.replace(key, [*self._enforcer.close(key, listeners), *outside])
+            listeners = [*self._enforcer.close(key, listeners), *outside]
+            if self._node_networks is not None:
+                listeners = list(self._node_networks.confine(listeners, self._sites))
+            self._executors.replace(key, listeners)
             if count % BATCH_SIZE == 0:
                 await asyncio.sleep(0)
 

@@ -72,7 +72,7 @@ from_apt
 # Debian 12 has none of these.
 from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose
 from_conda helm3 helm:kubernetes-helm=3
-from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server kubelet:kubernetes-node
+from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server kubelet:kubernetes-node kind:kubernetes-kind
 command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
 "$venv/bin/python" "$(dirname "$0")/versions/downloads.py" ||
     echo "tests: a download has failed, so the tests of installations will skip"

@@ -201,6 +201,12 @@ def _missing_directory(stuck: PodSubject, path: str) -> Finding:
     return f"{path} is not a directory on node {node}", [(f"mkdir -p {quote(path)}", f"create it on {node}")]
 
 
+def _denied_host_path(stuck: PodSubject, path: str) -> Finding:
+    text = f"its hostPath {path} is a path of the host, where node {stuck.pod.spec.nodeName} may not create it"
+    own_files = "ctl down && ctl up --node-files", "give each node its own files, as on kind and minikube"
+    return text, [own_files, (f"sudo mkdir -p -m 777 {quote(path)}", "or create it on the host")]
+
+
 def _missing_volume_data(stuck: PodSubject, path: str) -> Finding:
     node, used = stuck.pod.spec.nodeName, join_names(list(claims.used_by(stuck.pod)))
     text = f"the data of its claim {used} is not on node {node}: {path} is missing"
@@ -223,6 +229,7 @@ CAUSES: tuple[tuple[str, Callable[..., Finding]], ...] = (
     (rf"couldn't find key (\S+) in (configmap|secret) {NAME}/({NAME})", _missing_key),
     (rf'volume "({NAME})".* non-existent (config|secret) key: ([-\w.]+)', _missing_volume_key),
     (r"hostPath type check failed: (.*) is not a directory", _missing_directory),
+    (r"hostPath (.*) cannot be created on the host", _denied_host_path),
     (rf"persistent volume {NAME}: (.*) is not on this node", _missing_volume_data),
 )
 """Patterns for ``reason: message``. The first match applies, and its groups are passed as additional arguments."""

@@ -144,8 +144,8 @@ class Executor:
         spec = self._spec(action.name)
         container_id = action.created or await self._create(self._pod(), spec, action)
         await self._limit_new_pod(action.sandbox_id)
+        self._link_log(action, container_id)  # first, so that a collector finds its own log as soon as it runs
         await self.services.runtime.call("StartContainer", cri.StartContainerRequest(container_id=container_id))
-        self._link_log(action, container_id)
         self.subject.event("Normal", "Started", f"Started container {spec.name}", spec.name)
         if spec.lifecycle.HasField("postStart"):
             await self._run_post_start(spec, container_id)
@@ -160,9 +160,8 @@ class Executor:
     def _link_log(self, action: StartContainer, container_id: str) -> None:
         pod, node = self._pod(), self.services.node
         log = Path(log_directory(pod, node), action.name, f"{action.attempt}.log")
-        if log.exists():
-            name = link_name(pod.metadata.name, pod.metadata.namespace, action.name, container_id)
-            link_log(Path(node.log_root), name, str(log))
+        name = link_name(pod.metadata.name, pod.metadata.namespace, action.name, container_id)
+        link_log(Path(node.log_root), name, str(log))
 
     async def _remove(self, container_id: str) -> None:
         """Remove an exited container with its log and its termination message.
@@ -235,15 +234,16 @@ class Executor:
         mounts.append(cri.Mount(container_path=target, host_path=str(message)))
         paths = self.subject.volume_paths.copy()
         variables = environment(pod, spec, replace(sources, env_files=read_env_files(spec, paths)))
-        subpaths = {
-            index: str(volumes.subpath(pod, spec.name, index, volume_path(mount, paths), path))
-            for index, mount in enumerate(spec.volumeMounts)
-            if (path := subpath_of(mount, variables)) and mount.name not in images
-        }
+        node_mounts, subpaths = volumes.node_mounts(pod, self.volumes.claimed), {}
+        for index, mount in enumerate(spec.volumeMounts):
+            if (path := subpath_of(mount, variables)) and mount.name not in images:
+                volume, nested = volume_path(mount, paths), node_mounts.get(mount.name, ())
+                subpaths[index] = str(volumes.subpath(pod, spec.name, index, volume, path, nested))
         return Inputs(
             environment=variables,
             volumes=paths,
             subpaths=subpaths,
+            node_mounts=node_mounts,
             image_ref=image.ref,
             image_user=image.user,
             mounts=mounts,

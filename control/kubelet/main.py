@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from knarr.containers.node_files import POD_LOGS, NodeFiles, NodeMount
 from knarr.control.api.security import nodecertificates
 from knarr.control.client import Informer
 from knarr.control.client.events import EventRecorder
@@ -92,6 +93,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("--keep-id", action="store_true", help="the runtime has this flag, which changes the owners that pods see")
     add("--root-dir", type=Path, default=Path("/var/lib/knarr/kubelet"), help="directory for volumes and logs of pods")
+    add("--node-files", action="store_true", help="resolve hostPath volumes in the node's own tree in --root-dir")
+    add(
+        "--node-mount",
+        type=NodeMount.parse,
+        action="append",
+        default=[],
+        metavar="HOST_PATH:NODE_PATH[:ro]",
+        help="with --node-files: a path of the host that the node has; repeatable",
+    )
     add(
         "--cgroup-root",
         default="",
@@ -207,6 +217,13 @@ def prepare(root: Path) -> None:
     (root / "pods").chmod(0o700)
 
 
+def _node_files(args: argparse.Namespace, root: Path) -> NodeFiles:
+    """The node's own files, which are created if the node is new."""
+    files = NodeFiles.of(root, Path(args.runtime_endpoint.removeprefix("unix://")), args.node_mount)
+    files.create(args.node_name)
+    return files
+
+
 @asynccontextmanager
 async def services(
     args: argparse.Namespace, settings: Settings = DEFAULTS
@@ -214,6 +231,8 @@ async def services(
     """The services that all pod workers share, open for the duration of the block. Waits until the runtime responds."""
     root: Path = args.root_dir.absolute()
     prepare(root)
+    files = _node_files(args, root) if args.node_files else None
+    default_logs = files.locate(POD_LOGS).host_path if files else root / "logs"
     cgroup_root = args.cgroup_root or own_cgroup(root)
     runtime = Runtime(args.runtime_endpoint, cgroup_root if args.shared_runtime else "")
     try:
@@ -222,7 +241,7 @@ async def services(
         node = Node(
             name=args.node_name,
             ip=args.node_ip,
-            log_root=settings.pod_logs_dir or str(root / "logs"),
+            log_root=settings.pod_logs_dir or str(default_logs),
             memory_bytes=machine.memory_bytes,
             hugepages=tuple(size for size, total in machine.hugepages if total) if limits_hugepages() else (),
             systemd_cgroups=await runtime.systemd_cgroups() or await uses_systemd(runtime),
@@ -246,7 +265,7 @@ async def services(
                     client=client,
                     runtime=runtime,
                     images=Images(runtime, fetch=peers.fetch, records=records, is_pinned=is_pinned),
-                    volumes=Volumes(root / "pods"),
+                    volumes=Volumes(root / "pods", files),
                     node=node,
                     read_dns=functools.partial(read_dns, args),
                     recorder=EventRecorder(client, "kubelet", args.node_name),

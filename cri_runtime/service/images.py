@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import grpc
@@ -37,12 +37,16 @@ class ImageSubsystem:
 
 
 @asynccontextmanager
-async def open_images(root: Path, registries: Path | None = None) -> AsyncIterator[ImageSubsystem]:
+async def open_images(
+    root: Path, registries: Path | None = None, certs_dir: Path | None = None
+) -> AsyncIterator[ImageSubsystem]:
     """Open the image store below ``root`` and the objects that use it, for the duration of the block.
 
-    ``registries`` is the ``--registries`` file. Raises RegistriesFileError, OSError, ValueError.
+    ``registries`` and ``certs_dir`` are the runtime's flags. Raises RegistriesFileError, OSError, ValueError.
     """
     hosts = load_registries(registries)
+    if certs_dir is not None:
+        hosts = replace(hosts, directories=(certs_dir, *hosts.directories))
     store = await in_thread(ImageStore, root)
     async with Session() as session:
         puller = Puller(store, hosts, session)

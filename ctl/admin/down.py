@@ -280,7 +280,8 @@ async def _stop_workloads(cluster: LocalCluster, report: Reporter, timeout_s: fl
         for node in nodes(settings):
             if not await _revive_runtime(layout, files := node.files(layout), runtime(cluster, node)):
                 continue
-            own = await pod_shutdown.connect(stack, files.runtime_endpoint, files.host_netns if node.mark else None)
+            host_netns = files.host_netns if node.has_own_network else None
+            own = await pod_shutdown.connect(stack, files.runtime_endpoint, host_netns)
             pods = await own.running_pods(report)
             containers = [pod for pod in pods if is_restartable(pod.sandbox)]
             stops |= {pod.name: partial(pod.stop, timeout_s, report) for pod in pods if pod not in containers}

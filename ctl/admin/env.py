@@ -25,8 +25,17 @@ TESTCONTAINERS = {"TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1", "TESTCONTAINERS_C
 def env(
     context: Context,
     docker: bool = cli.option("--docker", help="Print only Docker's variables, as for a shell's profile."),
+    kind: bool = cli.option("--kind", help="Print only the variables with which scripts run 'ctl kind' as kind."),
 ) -> None:
     """Print endpoints and credentials as shell variables: eval "$(ctl env)"; etcdctl get --prefix /registry."""
+    if kind:
+        from knarr.ctl.admin.kind.scripts import write_scripts
+
+        directory = write_scripts()
+        cli.echo(f'export PATH={shlex.quote(str(directory))}:"$PATH"')
+        cli.echo(f"export KIND={shlex.quote(str(directory / 'kind'))}")
+        if not docker:
+            return
     context.note_other_state_dir()
     variables = {"DOCKER_HOST": f"unix://{context.layout.engine_socket}"}
     if rootless_user():

@@ -89,7 +89,7 @@ def _choose_control_plane(command: Callable[..., None]) -> Callable[..., None]:
     metavar="ADDRESS",
     help="New address of a control plane, if none is reachable at its previous address.",
 )
-@flags("lan", "encrypt")
+@flags("node_files", "encrypt")
 @etcd.options
 @cluster_kubeconfig.options
 @flags("restart")

@@ -119,6 +119,19 @@ def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, C
     return names["contexts"]
 
 
+def put_current(config: Config, name: str, new_entries: dict[str, Config]) -> None:
+    """Put a cluster, user and context into ``config`` under exactly this ``name``, and make the context current.
+
+    The previous context is not recorded: a script that continues after the deletion must not reach another cluster.
+    """
+    for key, value in (("apiVersion", "v1"), ("kind", "Config")):
+        config.setdefault(key, value)
+    context = {**new_entries["contexts"], "cluster": name, "user": name}
+    for section, entry in {**new_entries, "contexts": context}.items():
+        put(config, section, name, entry)
+    config["current-context"] = name
+
+
 def _with_extension(entry: Config, **fields: str) -> Config:
     """One of the cluster's entries, with additional fields in its extension."""
     return {**entry, "extensions": [{"name": EXTENSION, "extension": {**mark_of(entry), **fields}}]}
@@ -160,7 +173,7 @@ def add_cluster(
     record = replace(record, is_told=record.is_told if kubeconfig is None else kubeconfig)
     record = replace(record, is_current=record.is_current if keep_context is None else not keep_context)
     if cluster.settings.rest and record.is_told:
-        file = _caller_file()
+        file = caller_file()
         messages: list[str] = []
 
         def edit(config: Config) -> None:
@@ -185,6 +198,41 @@ def add_cluster(
     elif is_new and not cluster.settings.joined:  # a worker node has no HTTP API to turn on
         yield "kubectl cannot reach it: Kubernetes' HTTP API is off ('ctl down' and 'ctl up --rest' turn it on)"
     _write(layout, record)
+
+
+def standalone_config(cluster: LocalCluster, name: str, server: str) -> Config:
+    """A config whose only context is that of the cluster's admin, at the URL ``server``. Raises OSError."""
+    new_entries = _build_entries(cluster, cluster.layout.admin_tls())
+    new_entries["clusters"]["server"] = server
+    config: Config = {}
+    put_current(config, name, new_entries)
+    return config
+
+
+def export(cluster: LocalCluster, name: str, server: str, path: str | None) -> None:
+    """Merge ``standalone_config`` into ``path``, by default kubectl's file. Raises CtlError, OSError."""
+    own = standalone_config(cluster, name, server)
+    new_entries = {section: entries(own, section)[name] for section in SECTIONS}
+    file = caller_file(path)
+    record = _read(cluster.layout)
+    _write(cluster.layout, replace(record, is_told=False, files=tuple(dict.fromkeys((*record.files, file)))))
+    with _as_user(file.uid):
+        change(Path(file.path), lambda config: put_current(config, name, new_entries))
+
+
+def forget(layout: Layout, path: str | None) -> None:
+    """Remove the cluster's entries from ``path``, by default from kubectl's files. Raises CtlError, OSError."""
+    state_dir, file = str(layout.state_dir.absolute()), caller_file(path)
+
+    def edit(config: Config) -> None:
+        unset(config, {}, state_dir)
+        remove(config, state_dir)
+
+    with _as_user(file.uid):
+        for candidate in (Path(file.path), *(() if path else kubeconfig_env_files())):
+            clusters = entries(read_config(candidate), "clusters") if candidate.is_file() else {}
+            if any(belongs_to(entry, state_dir) for entry in clusters.values()):
+                change(candidate, edit)
 
 
 def _context_message(config: Config, before: str, context_name: str, path: str) -> str:
@@ -303,14 +351,14 @@ def _build_entries(cluster: LocalCluster, tls: TLS) -> dict[str, Config]:
     }
 
 
-def _caller_file() -> File:
-    """The file that kubectl would change for the user who called ctl."""
+def caller_file(path: str | None = None) -> File:
+    """``path``, or else the file that kubectl would change for the user who called ctl."""
     uid = os.geteuid()
     home = os.environ.get("HOME") or "/"
     if uid == 0 and (user := caller()) is not None:
         with suppress(KeyError):
             uid, home = user, pwd.getpwuid(user).pw_dir
-    return File(str(default_file(home)), uid)
+    return File(str(Path(path).absolute() if path else default_file(home)), uid)
 
 
 def default_file(home: str) -> Path:

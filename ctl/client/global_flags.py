@@ -48,6 +48,7 @@ class GlobalFlags:
     """The config file."""
     state_dir = PathFlag()
     """The directory of the cluster."""
+    cluster_name: str | None = None
     context_name: str | None = None
     server: str | None = None
     namespace: str | None = None
@@ -64,6 +65,8 @@ class GlobalFlags:
     """The options of ``ctl cri``, which are crictl's."""
     of_compose: Mapping[str, Any] = {}
     """The options of ``ctl compose``."""
+    of_kind: Mapping[str, Any] = {}
+    """The options of ``ctl kind``."""
 
     def __init__(self, **flags: Any) -> None:
         self.__dict__.update(flags)

@@ -74,6 +74,8 @@ def directory_for(words: Sequence[str], commands: Container[str]) -> str:
     for word, following in zip(words, [*words[1:], ""], strict=True):
         if word == "--":
             break
+        if word.partition("=")[0] == "--cluster":  # its directory is not known without reading files
+            return ""
         if word.partition("=")[0] == "--state-dir":
             state_dir = word.partition("=")[2] or following
     directory = defaults.RUN_DIR if state_dir == defaults.STATE_DIR else f"{state_dir}/run"

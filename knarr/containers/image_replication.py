@@ -53,7 +53,7 @@ async def replicate_images(endpoint: str, others: Sequence[str], names: Sequence
         for other in others:
             archive.seek(0)
             try:
-                await _load(other, archive)
+                await load_archive(other, archive)
             except (CallFailed, OSError) as err:
                 cause = err.details if isinstance(err, CallFailed) else err
                 raise OSError(
@@ -62,7 +62,8 @@ async def replicate_images(endpoint: str, others: Sequence[str], names: Sequence
                 ) from err
 
 
-async def _load(endpoint: str, archive: IO[bytes]) -> None:
+async def load_archive(endpoint: str, archive: IO[bytes]) -> None:
+    """Load the images of an archive into a runtime. Raises CallFailed, OSError."""
     if not is_knarr_runtime(endpoint):
         from knarr.containers import containerd
 

@@ -36,6 +36,7 @@ class Policy(StrEnum):
     ROUND_ROBIN = "round-robin"
     RANDOM = "random"
     LEAST_CONNECTIONS = "least-connections"  # of two chosen at random: near the best of all, at constant cost
+    IN_ORDER = "in-order"  # the first that accepts; only for published ports
 
 
 class Backend(NamedTuple):
@@ -172,6 +173,8 @@ class Balancer:
             return None
         now = self._clock()
         healthy = [slot for slot in candidates if slot.suspect_until <= now] or candidates
+        if self.policy is Policy.IN_ORDER:
+            return healthy[0]
         if self.policy is Policy.RANDOM or len(healthy) == 1:
             return healthy[self._rng.randrange(len(healthy))]
         one, other = self._rng.sample(healthy, 2)

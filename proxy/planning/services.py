@@ -338,9 +338,10 @@ def _pod(reference: "ObjectReference") -> str:
 def policy_of(service: Service) -> Policy:
     """Return the balancing policy that the service requests; an unknown value is ignored."""
     try:
-        return Policy(service.metadata.annotations.get(POLICY_ANNOTATION, Policy.ROUND_ROBIN))
+        policy = Policy(service.metadata.annotations.get(POLICY_ANNOTATION, Policy.ROUND_ROBIN))
     except ValueError:
         return Policy.ROUND_ROBIN
+    return Policy.ROUND_ROBIN if policy is Policy.IN_ORDER else policy  # the pods of a Service have no order
 
 
 def affinity_of(service: Service) -> int:

@@ -6,12 +6,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from knarr.containers import stop_plan
+from knarr.containers.node_files import NodeMount
 from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS, UNSET_ENV
 from knarr.control.api.pods.apparmor import annotated_profile
 from knarr.control.api.pods.references import containers_of
 from knarr.control.kubelet.decisions import hugepages, qos
 from knarr.control.kubelet.decisions.env import ConfigError, expand, referenced_names
-from knarr.control.kubelet.decisions.hostpaths import STANDARD_ROOT
+from knarr.control.kubelet.decisions.hostpaths import STANDARD_ROOT, with_node_mounts
 from knarr.control.kubelet.decisions.plan import grace_of, spec_hash, stop_order
 from knarr.control.kubelet.decisions.state import (
     BACKOFF,
@@ -104,6 +105,8 @@ class Inputs:
     mounts: Sequence[cri.Mount] = ()
     message_path: str = ""
     subpaths: Mapping[int, str] = field(default_factory=dict)
+    node_mounts: Mapping[str, Sequence[NodeMount]] = field(default_factory=dict)
+    """See ``Volumes.node_mounts``."""
     images: Mapping[str, cri.ImageSpec] = field(default_factory=dict)
     """The images that are volumes, by volume name."""
     target_id: str = ""
@@ -417,6 +420,7 @@ def subpath_of(mount: core.VolumeMount, environment: Mapping[str, str | bytes]) 
 
 def _mounts(pod: core.Pod, spec: core.Container, inputs: Inputs) -> Iterable[cri.Mount]:
     readonly = {volume.name for volume in pod.spec.volumes if _is_readonly(volume)}
+    taken = {mount.mountPath for mount in spec.volumeMounts}
     for index, mount in enumerate(spec.volumeMounts):
         target = mount.mountPath if mount.mountPath.startswith("/") else "/" + mount.mountPath
         if (image := inputs.images.get(mount.name)) is not None:
@@ -430,13 +434,15 @@ def _mounts(pod: core.Pod, spec: core.Container, inputs: Inputs) -> Iterable[cri
             recursive_read_only=_is_recursive(mount, inputs.can_protect_submounts),
             propagation=PROPAGATION.get(mount.mountPropagation, cri.PROPAGATION_PRIVATE),
         )
+        part = subpath_of(mount, inputs.environment) if mount.name in inputs.node_mounts else ""
+        result, *nested = with_node_mounts(result, inputs.node_mounts.get(mount.name, ()), part)
         yield result
+        yield from (inner for inner in nested if inner.container_path not in taken)
         if _needs_real_path(pod, spec, mount, result.host_path):
             duplicate = cri.Mount()
             duplicate.CopyFrom(result)
             duplicate.container_path = result.host_path
             yield duplicate
-    taken = {mount.mountPath for mount in spec.volumeMounts}
     yield from (mount for mount in inputs.mounts if mount.container_path not in taken)
 
 

@@ -1,6 +1,10 @@
-"""Maps paths under ``/var/lib/kubelet``, which the manifests of drivers and plugins expect, to the root dir. Pure."""
+"""Maps the paths that manifests expect on a node to those of this host. Pure."""
 
-from pathlib import Path
+from collections.abc import Sequence
+from pathlib import Path, PurePosixPath
+
+from knarr.containers.node_files import NodeMount
+from knarr.protos.cri import runtime_pb2 as cri
 
 STANDARD_ROOT = Path("/var/lib/kubelet")
 
@@ -11,3 +15,25 @@ def relocate(path: str, root: Path) -> Path:
     if original.is_relative_to(STANDARD_ROOT) and not original.is_relative_to(root):
         return root / original.relative_to(STANDARD_ROOT)
     return original
+
+
+def covering_mount(node_mounts: Sequence[NodeMount], subpath: str) -> NodeMount | None:
+    """The innermost of a volume's ``node_mounts`` that contains ``subpath``."""
+    path = PurePosixPath(subpath)
+    return next((mount for mount in reversed(node_mounts) if path.is_relative_to(mount.node_path)), None)
+
+
+def with_node_mounts(mount: cri.Mount, node_mounts: Sequence[NodeMount], subpath: str) -> list[cri.Mount]:
+    """A container's ``mount`` of a volume, followed by those of the volume's ``node_mounts`` below ``subpath``."""
+    outer = cri.Mount()
+    outer.CopyFrom(mount)
+    if covering := covering_mount(node_mounts, subpath):
+        outer.readonly |= covering.is_read_only
+    mounts, top = [outer], PurePosixPath(subpath)
+    for host_path, node_path, is_read_only in node_mounts:
+        if top in node_path.parents:
+            target = mount.container_path / node_path.relative_to(top)
+            inner = cri.Mount(host_path=str(host_path), container_path=str(target), propagation=mount.propagation)
+            inner.readonly = mount.readonly or is_read_only
+            mounts.append(inner)
+    return mounts

@@ -5,9 +5,11 @@ Several nodes may share these directories, so the files of a pod are found by it
 """
 
 import contextlib
+import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from knarr.containers.node_files import POD_LOGS
 from knarr.linux.trees import remove_tree
 
 LINKS = "containers"
@@ -24,12 +26,15 @@ def link_name(pod: str, namespace: str, container: str, container_id: str) -> st
 
 
 def link_log(logs: Path, name: str, log: str) -> None:
-    """Create the link ``name`` to ``log``, unless it exists. Ignores disk errors: a pod runs without the link, too."""
+    """Create the link ``name`` to ``log``, unless it exists. Ignores disk errors: a pod runs without the link, too.
+
+    Outside the standard directory the link is relative, so that it also works where a collector mounts the logs.
+    """
     link = links_directory(logs) / name
     with contextlib.suppress(OSError):
         if not link.is_symlink():
             link.parent.mkdir(parents=True, exist_ok=True)
-            link.symlink_to(log)
+            link.symlink_to(log if logs == POD_LOGS else os.path.relpath(log, link.parent))
 
 
 def remove_logs(logs: Iterable[Path], uid: str) -> None:
@@ -47,7 +52,7 @@ def remove_log(logs: Path, log: str) -> None:
         for entry in path.parent.iterdir():
             if entry.name == path.name or entry.name.startswith(f"{path.name}."):
                 entry.unlink(missing_ok=True)
-    _remove_links(links_directory(logs), log)
+    _remove_links(links_directory(logs), "/".join(path.parts[-3:]))
 
 
 def _directories(logs: Path, uid: str) -> Iterator[Path]:

@@ -4,17 +4,20 @@ As in Kubernetes, secret, downwardAPI and projected volumes are each a tmpfs, so
 the disk. ``projection.py`` has their content, and ``atomic_writer.py`` writes it.
 """
 
+import errno
 import logging
+import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 
+from knarr.containers.node_files import Location, NodeFiles, NodeMount
 from knarr.control.api.formats import quantity
 from knarr.control.api.pods.references import containers_of
 from knarr.control.api.storage import claims
 from knarr.control.kubelet.decisions import hugepages, qos
 from knarr.control.kubelet.decisions.env import ConfigError, Sources
-from knarr.control.kubelet.decisions.hostpaths import relocate
+from knarr.control.kubelet.decisions.hostpaths import covering_mount, relocate
 from knarr.control.kubelet.decisions.hosts_file import hosts_text
 from knarr.control.kubelet.storage import exclusive
 from knarr.control.kubelet.storage.atomic_writer import DATA, Ownership, write_files
@@ -45,10 +48,13 @@ def refuse_block_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVol
 
 
 class Volumes:
-    """The volumes of this node's pods, below ``root``: ``<root>/<pod uid>/volumes/<volume name>``."""
+    """The volumes of this node's pods, below ``root``: ``<root>/<pod uid>/volumes/<volume name>``.
 
-    def __init__(self, root: Path) -> None:
-        self.root = root
+    ``node_files`` is set if host paths belong to the node, and not to the host.
+    """
+
+    def __init__(self, root: Path, node_files: NodeFiles | None = None) -> None:
+        self.root, self._node_files = root, node_files
 
     def uids(self) -> set[str]:
         """The uids of the pods that have a directory."""
@@ -62,9 +68,9 @@ class Volumes:
         """Set up a volume, or update its files, and return its path. Raises ConfigError, OSError."""
         source = volume.volumeSource
         if source.HasField("hostPath"):
-            return _host_path(relocate(source.hostPath.path, self.root.parent), source.hostPath.type)
+            return _host_path(self._locate(source.hostPath.path), source.hostPath.type)
         if claim := claims.name_for(pod, volume):
-            return _claim_path(claim, sources)
+            return self._claim_path(claim, sources)
         path = self.pod_dir(pod.metadata.uid) / "volumes" / volume.name
         files = files_of(pod, volume, sources)
         ownership = Ownership(group_of(pod), shift_of(self.pod_dir(pod.metadata.uid)))
@@ -78,6 +84,37 @@ class Volumes:
         else:
             raise ConfigError(f"{source.ListFields()[0][0].name} is not supported by this kubelet")
         return path
+
+    def _claim_path(self, name: str, sources: Sources) -> Path:
+        """The directory of a claim's volume on this node."""
+        volume = sources.claimed.get(name)
+        if volume is None:
+            raise ConfigError(f'persistentvolumeclaim "{name}" is not bound')
+        source = volume.spec.persistentVolumeSource
+        if source.HasField("hostPath"):
+            return _host_path(self._locate(source.hostPath.path, relocates=False), source.hostPath.type)
+        if not source.HasField("local"):
+            kind = source.ListFields()[0][0].name if source.ListFields() else "none"
+            raise ConfigError(f"persistent volume {volume.metadata.name}: {kind} is not supported by this kubelet")
+        path = self._locate(source.local.path, relocates=False).host_path
+        if not path.exists():
+            raise ConfigError(f"persistent volume {volume.metadata.name}: {path} is not on this node")
+        return path
+
+    def _locate(self, path: str, relocates: bool = True) -> Location:
+        """Where a path of the node is on the host. ``relocates``: /var/lib/kubelet is this kubelet's directory."""
+        if self._node_files is not None:
+            return self._node_files.locate(path)
+        return Location(PurePosixPath(path), relocate(path, self.root.parent) if relocates else Path(path))
+
+    def node_mounts(
+        self, pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]
+    ) -> dict[str, list[NodeMount]]:
+        """With node files: for each volume that is a path of the node, its ``NodeFiles.mounts_of``. Raises OSError."""
+        if self._node_files is None:
+            return {}
+        paths = {volume.name: _path_on_node(pod, volume, claimed) for volume in pod.spec.volumes}
+        return {name: self._node_files.mounts_of(path) for name, path in paths.items() if path}
 
     def hosts_file(self, pod: core.Pod, hostname: str, ips: tuple[str, ...], domain: str) -> Path:
         """Write the pod's /etc/hosts and return its path."""
@@ -94,12 +131,21 @@ class Volumes:
         path.chmod(0o666)
         return path
 
-    def subpath(self, pod: core.Pod, container: str, index: int, volume: str, path: str) -> Path:
+    def subpath(
+        self, pod: core.Pod, container: str, index: int, volume: str, path: str, node_mounts: Sequence[NodeMount] = ()
+    ) -> Path:
         """Bind-mount ``path`` of a volume for volumeMount ``index`` of a container, and return the mount point. The
-        mount lasts until the pod's directory is removed. Raises ConfigError."""
+        mount lasts until the pod's directory is removed. ``node_mounts`` are the volume's. Raises ConfigError."""
         target = self.pod_dir(pod.metadata.uid) / SUBPATHS / container / str(index)
+        source, part = Path(volume), PurePosixPath(path)
         try:
-            bind_subpath(volume, path, target)
+            if covering := covering_mount(node_mounts, path):
+                source, part = covering.host_path, part.relative_to(covering.node_path)
+                if covering.is_read_only and not (source / part).exists():
+                    raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+            if not part.parts and covering:
+                return source
+            bind_subpath(str(source), str(part) if covering else path, target)
         except OSError as err:
             raise ConfigError(f'failed to prepare subPath "{path}" of container "{container}": {err.strerror}') from err
         return target
@@ -205,30 +251,32 @@ HOST_PATH_TYPES = {
 }
 
 
-def _host_path(path: Path, kind: str) -> Path:
+def _path_on_node(pod: core.Pod, volume: core.Volume, claimed: Mapping[str, core.PersistentVolume | None]) -> str:
+    """The path of a hostPath volume, or that of a claim's hostPath or local volume; otherwise empty."""
+    persistent = claimed.get(claims.name_for(pod, volume))
+    if persistent is None:
+        return volume.volumeSource.hostPath.path
+    source = persistent.spec.persistentVolumeSource
+    return source.hostPath.path or source.local.path
+
+
+def _host_path(location: Location, kind: str) -> Path:
     """Check the type of a host path, and create the path if its type says so. Raises ConfigError, OSError."""
-    if kind in ("DirectoryOrCreate", "") and not path.exists():  # no type: as with containerd
-        path.mkdir(parents=True, exist_ok=True)
-    elif kind == "FileOrCreate" and not path.exists():
-        path.touch()
+    path = location.host_path
+    if kind in ("DirectoryOrCreate", "FileOrCreate", "") and not path.exists():
+        if location.is_read_only:
+            raise ConfigError(f"cannot create {location.node_path}: it is in a read-only mount of the node")
+        try:
+            if kind == "FileOrCreate":
+                path.touch()
+            else:  # without a type too, as with containerd
+                path.mkdir(parents=True, exist_ok=True)
+        except OSError as err:
+            if err.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
+                raise
+            raise ConfigError(f"hostPath {path} cannot be created on the host: {err.strerror}") from err
     if kind.removesuffix("OrCreate") in HOST_PATH_TYPES:
         has_type, description = HOST_PATH_TYPES[kind.removesuffix("OrCreate")]
         if not (path.exists() and has_type(path.stat().st_mode)):
             raise ConfigError(f"hostPath type check failed: {path} is not a {description}")
     return path
-
-
-def _claim_path(name: str, sources: Sources) -> Path:
-    """The directory of a claim's volume on this node."""
-    volume = sources.claimed.get(name)
-    if volume is None:
-        raise ConfigError(f'persistentvolumeclaim "{name}" is not bound')
-    source = volume.spec.persistentVolumeSource
-    if source.HasField("hostPath"):
-        return _host_path(Path(source.hostPath.path), source.hostPath.type)
-    if not source.HasField("local"):
-        kind = source.ListFields()[0][0].name if source.ListFields() else "none"
-        raise ConfigError(f"persistent volume {volume.metadata.name}: {kind} is not supported by this kubelet")
-    if not Path(source.local.path).exists():
-        raise ConfigError(f"persistent volume {volume.metadata.name}: {source.local.path} is not on this node")
-    return Path(source.local.path)

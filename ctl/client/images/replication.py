@@ -16,9 +16,9 @@ async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path |
     These are not replicated, because every pod could use a copy. Raises CtlError.
     """
     private = {f"sha256:{path.stem}" for path in pull_records.glob("*.private")} if pull_records else set()
-    local = {name: image for name, image in (await _ids_by_name(endpoint)).items() if image not in private}
+    local = {name: image for name, image in (await ids_by_name(endpoint)).items() if image not in private}
     for other in others:
-        remote = await _ids_by_name(other)
+        remote = await ids_by_name(other)
         if names := [name for name, image in local.items() if remote.get(name) not in (image, "")]:
             try:
                 with RpcErrorTranslator(endpoint):
@@ -27,7 +27,7 @@ async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path |
                 raise CtlError(str(err)) from err
 
 
-async def _ids_by_name(endpoint: str) -> dict[str, str]:
+async def ids_by_name(endpoint: str) -> dict[str, str]:
     """The image IDs by name. The IDs are empty for an external runtime."""
     if not is_knarr_runtime(endpoint):
         from knarr.containers import containerd

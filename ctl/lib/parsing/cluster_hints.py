@@ -11,9 +11,10 @@ if TYPE_CHECKING:
 
 _START = "'ctl up' starts the cluster"
 _DELETE = "'ctl down' stops the cluster, and 'ctl down --purge' also deletes its data"
-_LIST = "'ctl status' shows this host's cluster, and 'ctl config get-contexts' lists all clusters"
+_LIST = "'ctl clusters' lists this host's clusters, and 'ctl config get-contexts' all that kubectl knows"
 _KUBECONFIG = "'ctl up' adds the cluster to your kubeconfig, and 'ctl env' prints the path of its own"
 _DOCKER_ENV = 'eval "$(ctl env)" points docker at the cluster'
+_NAMED = "'ctl kind create cluster --name NAME' starts a named cluster"
 _NO_VM = "the cluster runs directly on this host"
 _NO_LOAD = "images of 'ctl image build' are already on every node, and 'ctl image load' reads an archive"
 
@@ -36,7 +37,7 @@ COMMANDS: dict[str, str] = {
     "mount": f"{_NO_VM}, so a hostPath volume can mount any directory",
     "addons": "ingress, DNS, metrics, storage and a registry are built in, and 'ctl ui' opens the dashboard",
     "registry": "'ctl up' starts one, and 'ctl env' prints its address as KNARR_REGISTRY",
-    "profile": "each --state-dir is a cluster: 'ctl up --state-dir DIR --port-offset 100' starts another",
+    "profile": f"{_NAMED}, and --cluster selects it",
     "node": "use 'ctl get nodes'; 'ctl up --nodes N' starts several on this host, and 'ctl join' adds a host",
     "kubectl": "omit this word: ctl has kubectl's commands",
     "watch": "'ctl dev' redeploys your app when a file changes, and 'ctl get --watch' follows objects",
@@ -48,13 +49,13 @@ COMMANDS: dict[str, str] = {
     **dict.fromkeys(("kubeconfig", "update-context"), _KUBECONFIG),
     **dict.fromkeys(("load", "cache"), _NO_LOAD),
     "export": f"use 'ctl container export' for a container; {_KUBECONFIG}",
-    "create cluster": _START,
+    "create cluster": f"{_START}, and 'ctl kind create cluster' a named one",
     **dict.fromkeys(
         ("up -d", "up --detach"), "the cluster always runs in the background; did you mean ctl compose up?"
     ),
     "up --build": "did you mean 'ctl compose up --build', or 'ctl dev'?",
     **dict.fromkeys(("up --driver", "up --cpus", "up --memory", "up --disk-size"), f"{_NO_VM}: omit it"),
-    **dict.fromkeys(("up --name", "up --profile", "up -p"), "each --state-dir is a cluster"),
+    **dict.fromkeys(("up --name", "up --profile", "up -p"), _NAMED),
     **dict.fromkeys(("up --agents", "up --servers"), "use --nodes"),
     "up --kubernetes-version": "each release of knarr has one API version, which 'ctl version' prints",
     **dict.fromkeys(("down -v", "down --volumes"), "did you mean ctl compose down? 'ctl down' stops the cluster"),

@@ -5,7 +5,8 @@ from ipaddress import IPv4Network
 
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
-from knarr.ctl.local.state.settings import NETWORKS, Settings
+from knarr.ctl.local.state.ranges import NETWORKS
+from knarr.ctl.local.state.settings import Settings
 from knarr.linux import resolver
 from knarr.network.http_proxy import is_exempt
 
@@ -39,6 +40,8 @@ def ranges(facts: Facts) -> Iterator[Finding]:
         return
     free = [number for number in range(NETWORKS) if not _overlaps(Settings("", "", network=number), taken)]
     move = f"a new cluster can use other ranges: {facts.ctl} up --network {free[0]}" if free else ""
+    if facts.settings.pods or facts.settings.services:
+        move = f"a new cluster can use other ranges: {facts.ctl} up --pod-network-cidr CIDR --service-cidr CIDR"
     if facts.settings.joined or facts.settings.members:  # all hosts use the same ranges
         move = ""
     for other, overlapping in overlaps.items():

@@ -24,8 +24,9 @@ ANONYMOUS = "system:anonymous"
 def write_shared(settings: Settings, api: str) -> dict[str, str]:
     """The data of the ConfigMap. ``api``: the addresses of the API servers, comma-separated."""
     shared = {"network": settings.network, _api_key(settings): api} | settings_for(NODES, asdict(settings))
-    if not settings.kubernetes_version:  # keep the released format
-        del shared["kubernetes_version"]
+    for name in ("kubernetes_version", "pods", "services"):
+        if not shared[name]:  # keep the released format
+            del shared[name]
     return {"settings.json": json.dumps(shared), KEY: api.replace(",", "\n") + "\n"}
 
 
@@ -40,7 +41,12 @@ def read_shared(local: Settings, data: dict[str, str]) -> Settings:
 
 
 def _api_key(settings: Settings) -> str:
-    """Releases without ``--kubernetes`` would expect gRPC at ``api``. Without that key, they refuse to join."""
+    """The key of the API servers. A release that does not find its key refuses to join.
+
+    Releases without ``--kubernetes`` would expect gRPC, and those without ``--service-cidr`` the default ranges.
+    """
+    if settings.pods or settings.services:
+        return "api_with_ranges"
     return "api" if settings.grpc_server else "http_api"
 
 

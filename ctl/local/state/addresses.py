@@ -76,6 +76,13 @@ def is_local(address: str) -> bool:
     return can_bind(str(ip_address(address)))
 
 
+def own_address(text: str) -> str:
+    """Validate that ``text`` is an address of this host. Raises ValueError."""
+    if not is_local(str(ip_address(text))):
+        raise ValueError(f"{text} is not an address of this host: 'ip address' lists its addresses")
+    return text
+
+
 def reachable(endpoints: Iterable[str]) -> list[str]:
     """Those of ``endpoints``, each HOST:PORT, that accept a TCP connection. All are tried at the same time."""
     from concurrent.futures import ThreadPoolExecutor

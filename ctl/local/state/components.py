@@ -8,13 +8,13 @@ from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from knarr.containers.node_files import REGISTRY_HOSTS
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.state import mirror, upstream_flags
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER
 from knarr.ctl.local.state.local_https import dev_ports
-from knarr.ctl.local.state.node_specs import spec_of
-from knarr.ctl.local.state.nodes import Node, nodes
+from knarr.ctl.local.state.nodes import Node, nodes, own_files
 from knarr.ctl.local.state.settings import Settings, store_of
 from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux.host_access import is_localhost_exported
@@ -263,9 +263,11 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
         f"--pod-cidr={node.pod_cidr}",
         "--shared-machine",
     ]
-    spec = spec_of(settings.node_specs.split(), node.number)
+    spec = settings.spec_of(node.number)
     if spec.capacity:
         argv.append(f"--capacity={spec.capacity_text}")
+    if spec.pods_max:
+        argv.append(f"--max-pods={spec.pods_max}")
     if spec.taints:
         argv.append(f"--register-with-taints={','.join(spec.taint_texts)}")
     if settings.joined:
@@ -275,13 +277,13 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
     if settings.keep_id and rootless_user():
         argv.append("--keep-id")
     argv += _encryption(cluster)
-    if node.mark:
+    if node.has_own_network:
         argv += [f"--machine-ip={settings.node_ip}", f"--host-netns={files.host_netns}"]
-    if (
-        cluster.layout.is_default and not rootless_user()
-    ):  # others use their own directory: collectors read only this one
+    if settings.node_files:
+        argv += ["--node-files", *(f"--node-mount={mount}" for mount in spec.mounts)]
+    elif cluster.layout.is_default and not rootless_user():  # collectors read only this one
         argv.append(f"--pod-logs-dir={POD_LOGS}")
-    listens = [] if node.mark else [address]  # an additional node's runtime creates that address
+    listens = [] if node.has_own_network else [address]  # otherwise its runtime creates that address
     return Component(node.kubelet, argv, address, Probe.GRPC_TLS, listens, needs=["apiserver", node.runtime])
 
 
@@ -302,7 +304,7 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
     settings = cluster.settings
     files, pod_cidr = node.files(cluster.layout), node.pod_cidr
     if settings.runtime:
-        pod_cidr = settings.pod_cidr if settings.is_founding_host else settings.pod_cidr.replace(".0.0/24", ".254.0/24")
+        pod_cidr = settings.pod_cidr if settings.is_founding_host else settings.node_range(-2)
     argv = [
         *_module("knarr.cri_runtime"),
         f"--root={files.runtime_root}",
@@ -325,7 +327,10 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
         argv += [f"--userns-launcher={script}" for script in launcher()]
     if settings.keep_id:
         argv.append("--keep-id")
-    if node.mark:
+    if settings.node_files:
+        registry_hosts = own_files(cluster.layout, settings, node).translate(REGISTRY_HOSTS)
+        argv.append(f"--certs-dir={registry_hosts.host_path}")
+    if node.has_own_network:
         argv += [
             f"--host-netns={files.host_netns}",
             f"--node-ip={node.ip}",
@@ -351,9 +356,13 @@ def proxy(cluster: LocalCluster) -> Component:
         f"--local-ca={cluster.layout.local_ca}",
         *(f"--dev-port={port}" for port in dev_ports(settings)),
     ]
+    published = [(node, port) for node in nodes(settings) for port in settings.spec_of(node.number).ports]
+    if settings.node_networks:
+        argv += ["--node-networks", *(f"--publish={node.ip}={port}" for node, port in published)]
     if settings.lan:
         argv.append(f"--lan-cidr={settings.lan}")
-    elif not settings.port_offset:  # the ports belong to the host: additional clusters leave them alone
+    elif not settings.port_offset and not settings.node_networks:
+        # The ports belong to the host: additional clusters leave them alone.
         argv.append("--ingress-host-ports")
         if not rootless_user() and is_localhost_exported():  # without root, the port forwarder does that
             argv.append("--localhost-ports")
@@ -364,7 +373,8 @@ def proxy(cluster: LocalCluster) -> Component:
     if settings.runtime:
         argv.append(f"--pods-masqueraded-beyond={','.join(settings.ranges)}")
     argv += _encryption(cluster)
-    return Component("proxy", argv, address, Probe.GRPC, [address], needs=["apiserver"])
+    listens = [address, *(f"{port.address}:{port.host_port}" for _, port in published if port.protocol == "TCP")]
+    return Component("proxy", argv, address, Probe.GRPC, listens, needs=["apiserver"])
 
 
 def registry(cluster: LocalCluster) -> Component:

@@ -1,17 +1,26 @@
-"""The values of ``--node-spec``, which give nodes a size, labels and taints. Pure.
+"""The values of ``--node-spec``, which give nodes a size, labels, taints, a name, mounts and ports. Pure.
 
 A value is ``[N:]KEY=VALUE,...``, such as ``2:cpu=1,memory=512Mi,label=zone=a,taint=gpu=true:NoSchedule``. It is for the
-Nth node, or without N for all. Later values override earlier ones.
+Nth node, or without N for all. Later values override earlier ones. In the paths of a mount, a blank, comma, colon or
+percent sign is encoded as in a URL.
 """
 
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from knarr.containers.node_files import NodeMount
+from knarr.network.published_ports import PublishedPort
+
 EFFECTS = ("NoSchedule", "PreferNoSchedule", "NoExecute")
 MEMORY_BYTES_MIN = 128 << 20
 """The kubelet evicts pods when less than 100Mi is available, so a smaller node could run none."""
 CAPACITY_MAX = 1 << 50
+NODE_NAME = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*"
+FORMS = (
+    "cpu=N, memory=SIZE, label=KEY=VALUE, taint=KEY[=VALUE]:EFFECT, name=NAME, max-pods=N, "
+    "mount=HOST_PATH:NODE_PATH[:ro] or port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp]"
+)
 
 
 @dataclass
@@ -21,6 +30,10 @@ class NodeSpec:
     capacity: dict[str, str] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
     taints: dict[tuple[str, str], str] = field(default_factory=dict)
+    name: str = ""
+    pods_max: int = 0
+    mounts: list[NodeMount] = field(default_factory=list)
+    ports: list[PublishedPort] = field(default_factory=list)
 
     @property
     def capacity_text(self) -> str:
@@ -42,7 +55,13 @@ class NodeSpec:
 def normalize(text: str) -> str:
     """Validate one value, and return it without blanks, which separate stored values. Raises ValueError."""
     text = ",".join(word.strip() for word in text.split(","))
-    _add(NodeSpec(), _split(text)[1])
+    number, pairs = _split(text)
+    spec = NodeSpec()
+    _add(spec, pairs)
+    if number is None and (spec.name or spec.ports):
+        raise ValueError(f"a name or a port is for one node: begin {text!r} with its number, such as 2:")
+    if number == 1 and spec.name:
+        raise ValueError("the first node has the name of --node-name")
     return text
 
 
@@ -82,8 +101,23 @@ def _add(spec: NodeSpec, pairs: str) -> None:
                 raise ValueError(f"{word!r} is not taint=KEY[=VALUE]:EFFECT; the effects are {', '.join(EFFECTS)}")
             key, value = _label(label)
             spec.taints[key, effect] = value
+        elif name == "name":
+            spec.name = check_node_name(value)
+        elif name == "max-pods" and re.fullmatch(r"[1-9][0-9]{0,5}", value):
+            spec.pods_max = int(value)
+        elif name == "mount":
+            spec.mounts.append(NodeMount.parse(value))
+        elif name == "port":
+            spec.ports.append(PublishedPort.parse(value))
         else:
-            raise ValueError(f"{word!r} is not cpu=N, memory=SIZE, label=KEY=VALUE or taint=KEY[=VALUE]:EFFECT")
+            raise ValueError(f"{word!r} is not {FORMS}")
+
+
+def check_node_name(text: str) -> str:
+    """Return ``text`` if a node can have this name. Raises ValueError."""
+    if not re.fullmatch(NODE_NAME, text):
+        raise ValueError(f'node name "{text}" is not an RFC 1123 name: lower case letters, digits, "-" and "."')
+    return text
 
 
 def _quantity(resource: str, text: str) -> str:

@@ -101,6 +101,15 @@ def host_and_port(text: str) -> str:
     return text
 
 
+def host_names(text: str) -> str:
+    """Comma-separated DNS names and IP addresses, without blanks. Raises ValueError."""
+    names = [word.strip().lower() for word in text.split(",") if word.strip()]
+    for name in names:
+        if not re.fullmatch(r"(\*\.)?[a-z0-9:][a-z0-9.:-]*", name):
+            raise ValueError(f"{name!r} is not a DNS name or an IP address")
+    return ",".join(names)
+
+
 def switches(text: str) -> str:
     """Comma-separated NAME=true|false, without blanks. A name alone means true. Raises ValueError."""
     pairs = []

@@ -60,7 +60,8 @@ def identities(settings: Settings) -> list[Identity]:
     """The identities that the cluster's CA signs: those of the admin and of all components but the store."""
     loopback = ("localhost", "127.0.0.1")
     names = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local")
-    api = tuple(dict.fromkeys((*loopback, *names, settings.kubernetes, settings.node_ip)))
+    extra = filter(None, settings.api_names.split(","))
+    api = tuple(dict.fromkeys((*loopback, *names, settings.kubernetes, settings.node_ip, *extra)))
     return [
         Identity("admin", "kubernetes-admin", "system:masters"),
         Identity("apiserver", "kube-apiserver", server=True, hosts=api),

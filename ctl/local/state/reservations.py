@@ -29,6 +29,15 @@ def is_reserved(bridge: str) -> bool:
     return (TABLE / bridge).exists()
 
 
+def reserving_clusters() -> list[Path]:
+    """The state directories of all clusters with a reservation."""
+    directories = []
+    for link in TABLE.glob("*"):
+        with suppress(OSError):
+            directories.append(link.readlink().parent)
+    return directories
+
+
 def offsets(exclude: Path | None = None) -> set[int]:
     """The port offsets of all clusters with a reservation, except the one whose settings are in ``exclude``."""
     offsets = set()

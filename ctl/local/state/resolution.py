@@ -3,20 +3,22 @@
 import os
 import re
 import socket
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Collection, Container, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import Any
 
+from knarr.ctl.local.state import topology
 from knarr.ctl.local.state.addresses import interface_of, interfaces, is_local, source_for
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import claim_network
-from knarr.ctl.local.state.node_specs import check_numbers, spec_of
+from knarr.ctl.local.state.node_specs import check_node_name, spec_of
+from knarr.ctl.local.state.ranges import NETWORKS, find_overlap
 from knarr.ctl.local.state.reservations import is_reserved, offsets
-from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NETWORKS, NODES_MAX, PORTS, Settings, read_settings
+from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings, read_settings
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 
 
@@ -50,6 +52,7 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
             f"the nodes and services of this cluster have addresses of --network {settings.network}: only a new "
             "cluster can have another"
         )
+    before = settings
     settings = _with_current_address(layout, _apply_published(layout, settings), requested.pop("node_ip", None))
     settings = replace(settings, **{key: value for key, value in requested.items() if value is not None})
     if not is_placed:
@@ -57,7 +60,12 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
     settings = replace(settings, tokens=settings.tokens or settings.rest)
     if os.geteuid() == 0 and not (is_stored and settings.has_node and layout.run.exists()):
         settings = replace(settings, has_node=may_isolate())
-    return check(settings)
+    check(settings)
+    if layout.config.exists():
+        topology.check_unchanged(before, settings)
+    if not settings.is_guest and not layout.run.exists():
+        topology.check_free_ranges(layout, settings)
+    return settings
 
 
 def _check_resize(layout: Layout, settings: Settings, specs: str) -> None:
@@ -121,12 +129,12 @@ def avoid_port_collisions(settings: Settings, others: Container[int]) -> Setting
 
 def check(settings: Settings) -> Settings:
     """Return ``settings`` if they are valid. Raises LocalClusterError."""
-    if not re.fullmatch(
-        r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*", settings.node_name
-    ):
-        raise LocalClusterError(
-            f'node name "{settings.node_name}" is not an RFC 1123 name: lower case letters, digits, "-" and "."'
-        )
+    try:
+        check_node_name(settings.node_name)
+    except ValueError as err:
+        raise LocalClusterError(str(err)) from err
+    if settings.api_port > 65535:
+        raise LocalClusterError(f"--apiserver-port {settings.api_port} is out of range: 1 to 65535")
     for listener in PORTS:
         if not 1 <= settings.port(listener) <= 65535:
             raise LocalClusterError(
@@ -158,7 +166,7 @@ def check(settings: Settings) -> Settings:
         raise LocalClusterError(f"--load-balancer-range {settings.lan} is not a valid address range: {err}") from err
     if not 1 <= settings.nodes <= NODES_MAX:
         raise LocalClusterError(f"--nodes {settings.nodes} is out of range: 1 to {NODES_MAX}")
-    _check_node_specs(settings)
+    topology.check(settings)
     if not 0 <= settings.hollow <= HOLLOW_MAX:
         raise LocalClusterError(f"--hollow {settings.hollow} is out of range: 0 to {HOLLOW_MAX}")
     if settings.hollow and not settings.is_founding_host:
@@ -166,18 +174,6 @@ def check(settings: Settings) -> Settings:
     if not 0 <= settings.network < NETWORKS:
         raise LocalClusterError(f"--network {settings.network} is out of range: 0 to {NETWORKS - 1}")
     return settings
-
-
-def _check_node_specs(settings: Settings) -> None:
-    try:
-        check_numbers(settings.node_specs.split(), settings.nodes)
-        first = spec_of(settings.node_specs.split(), 1)
-    except ValueError as err:
-        raise LocalClusterError(f"{err}: change --nodes or --node-spec; --node-spec='' removes all") from err
-    if settings.joined and first.marks_text:
-        raise LocalClusterError(
-            "a worker node cannot label or taint itself: use 'ctl label' and 'ctl taint' on a control plane"
-        )
 
 
 def _default_settings() -> Settings:
@@ -207,24 +203,26 @@ def free_network(
     claim: Callable[[str], bool] = _claim,
     is_reserved: Callable[[str], bool] = is_reserved,
     needed: Collection[IPv4Address] = (),
+    networks: Iterable[int] = range(NETWORKS),
+    avoided: Collection[IPv4Network] = (),
 ) -> int:
-    """The first network whose bridge no other cluster of this host has or is about to create.
+    """The first of ``networks`` whose bridge no other cluster of this host has or is about to create.
 
-    Networks of stopped clusters are taken last, and after them those that contain one of the addresses ``needed``.
+    Networks of stopped clusters are taken last, and after them those that contain one of the addresses ``needed``, or
+    overlap ``avoided`` or the ranges that the user has chosen for another cluster.
     """
-    bridges = {network: Settings("", "", network=network).bridge for network in range(NETWORKS)}
+    bridges = {network: Settings("", "", network=network).bridge for network in networks}
+    taken = dict.fromkeys((*map(IPv4Network, needed), *avoided, *topology.chosen_ranges()), "")
 
     def hides(network: int) -> bool:
-        return any(
-            address in IPv4Network(cidr) for cidr in Settings("", "", network=network).ranges for address in needed
-        )
+        return bool(find_overlap(Settings("", "", network=network).ranges, taken))
 
     for network in sorted(bridges, key=lambda network: (hides(network), is_reserved(bridges[network]))):
         bridge = bridges[network]
         if not exists(bridge) and claim(bridge) and not exists(bridge):
             return network
     raise LocalClusterError(
-        f"all {NETWORKS} networks are taken by other clusters: stop one with 'ctl --state-dir DIR down'"
+        f"all {len(bridges)} networks are taken by other clusters: stop one with 'ctl --state-dir DIR down'"
     )
 
 

@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
-from knarr.ctl.local.state.addresses import is_local
+from knarr.ctl.local.state import ranges as address_ranges
+from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.control_plane import ControlPlane, Feature
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
-from knarr.ctl.local.state.node_specs import normalize
+from knarr.ctl.local.state.node_specs import NodeSpec, normalize, spec_of
 from knarr.ctl.local.state.options import (
     BACKUPS,
     NODES,
@@ -20,6 +21,7 @@ from knarr.ctl.local.state.options import (
     age,
     endpoints,
     host_and_port,
+    host_names,
     key_prefix,
     log_size,
     policy_text,
@@ -58,19 +60,9 @@ HOLLOW_MAX = 1000
 GRACE_S_MIN = 15.0
 """The minimum node monitor grace period. With less, healthy nodes would also count as lost."""
 
-NETWORKS = 10
-"""The largest number of clusters that run at the same time, each with its own networks."""
-
 UPSTREAM_NODE_NAME = "kubernetes_node_name"
 """The stored name of ``node_name`` in a cluster of ``--kubernetes``. Releases without that flag ignore unknown
 settings, and would run their own API server on Kubernetes' data, but they refuse a file without ``node_name``."""
-
-
-def own_address(text: str) -> str:
-    """Validate that ``text`` is an address of this host. Raises ValueError."""
-    if not is_local(str(ip_address(text))):
-        raise ValueError(f"{text} is not an address of this host: 'ip address' lists its addresses")
-    return text
 
 
 @dataclass(frozen=True)
@@ -94,13 +86,22 @@ class Settings:
         0, "--network", "Use the Nth set of address ranges; default the first free one.",
         type=int, metavar="N", to=(NODES, BACKUPS),
     )  # fmt: skip
+    pods: str = setting(
+        "", "--pod-network-cidr", "Addresses of all pods, for a new cluster; default: those of --network.",
+        type=address_ranges.pod_range, metavar="CIDR", to=(NODES, BACKUPS),
+    )  # fmt: skip
+    services: str = setting(
+        "", "--service-cidr", "Cluster IPs of Services, for a new cluster; default: those of --network.",
+        type=address_ranges.service_range, metavar="CIDR", to=(NODES, BACKUPS),
+    )  # fmt: skip
     nodes: int = setting(
         1, "--nodes", "Number of nodes, all on this host; default 1.", type=int, metavar="N", to=(BACKUPS,)
     )
     node_specs: str = setting(
         "", "--node-spec",
         "Size, labels and taints of the Nth node, or of all: 2:cpu=1,memory=1Gi,label=zone=a,taint=gpu:NoSchedule; "
-        "repeatable. Default: the size of the host.",
+        "repeatable. Default: the size of the host. Other keys: name, max-pods, mount=HOST_PATH:NODE_PATH[:ro], "
+        "port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp].",
         type=normalize, multiple=True, metavar="[N:]KEY=VALUE,...", to=(BACKUPS,),
     )  # fmt: skip
     """The values of the flag, separated by blanks."""
@@ -108,6 +109,24 @@ class Settings:
         0, "--hollow",
         "Number of additional nodes that run no containers, for tests of schedulers and operators; default none.",
         type=int, metavar="N",
+    )  # fmt: skip
+    node_files: bool = setting(
+        False, "--node-files/--no-node-files",
+        "Give each node its own directory tree for hostPath volumes, as kind does (default off: they are paths of "
+        "this host).", to=(BACKUPS,),
+    )  # fmt: skip
+    node_networks: bool = setting(
+        False, "--node-networks",
+        "Give the first node of a new cluster its own address and ports, like the others. Only the ports that "
+        "--node-spec names are published on this host.", is_flag=True, to=(BACKUPS,),
+    )  # fmt: skip
+    api_port: int = setting(
+        0, "--apiserver-port", "Port of Kubernetes' HTTP API; default 6443 plus --port-offset.",
+        type=cli.at_least(1), metavar="PORT",
+    )  # fmt: skip
+    api_names: str = setting(
+        "", "--apiserver-cert-extra-sans", "Additional names and addresses in the API server's certificate.",
+        type=host_names, metavar="NAME,...", to=(PLANES, BACKUPS),
     )  # fmt: skip
     lan: str = setting(
         "", "--load-balancer-range",
@@ -231,6 +250,8 @@ class Settings:
 
     kubernetes_version: str = setting("", to=(NODES, BACKUPS))
     """The version of the programs of ``--kubernetes``, such as 1.34.3; empty with knarr's control plane."""
+    cluster_name: str = ""
+    """The name of a cluster of ``ctl kind``."""
     watch_cache: bool = True
     """Whether kube-apiserver may cache. On an old etcd its cache lags behind, and new watches time out."""
     card: str = ""
@@ -250,10 +271,8 @@ class Settings:
     joined: str = ""
     """The API server of the cluster that this host has joined; empty if it has its own. A URL if it is not a knarr
     cluster, and has only Kubernetes' HTTP API."""
-    pods: str = ""
-    services: str = ""
     dns: str = ""
-    """The ranges of pods and services, and the DNS, of such a cluster. Without them ``network`` decides."""
+    """The DNS of such a cluster."""
     proxy: bool = True
     """Whether this host has a proxy. Such a cluster may run its own on each node."""
     members: str = ""
@@ -287,6 +306,8 @@ class Settings:
         """The port of one listener of ``PORTS``."""
         if listener == "apiserver" and self.kubernetes_version:  # kube-apiserver has only one
             listener = "rest"
+        if listener == "rest" and self.api_port:
+            return self.api_port
         steps = {"rest": self.rest_step, "apiserver": self.api_step, "store-peer": self.api_step}
         return PORTS[listener] + self.port_offset + steps.get(listener, 0)
 
@@ -345,44 +366,51 @@ class Settings:
 
     @property
     def pod_cidr(self) -> str:
-        """Addresses of the node's pods."""
-        return f"10.{244 + self.network}.0.0/24"
+        """Addresses of the first node's pods."""
+        return self.node_range(0)
+
+    def node_range(self, index: int) -> str:
+        """Addresses for the pods of a runtime on this host, counted from 0; if negative, from the end."""
+        pods = address_ranges.default_pods(self.network) if self.is_guest else self.cluster_cidr
+        return address_ranges.node_range(pods, index % address_ranges.node_count(pods))
+
+    def spec_of(self, number: int) -> NodeSpec:
+        """What ``--node-spec`` specifies for a node, counted from 1. Raises ValueError."""
+        return spec_of(self.node_specs.split(), number)
 
     @property
     def ip_for_pods(self) -> str:
         """This host's address for pods. Without a network, it is that of the built-in runtime's bridge."""
         has_bridge_only = ip_address(self.node_ip).is_loopback and self.has_node and not self.runtime
-        return self.pod_cidr.replace(".0/24", ".1") if has_bridge_only else self.node_ip
+        return address_ranges.address_in(self.pod_cidr, 1) if has_bridge_only else self.node_ip
 
     @property
     def external_runtime_cidr(self) -> str:
         """Addresses for pods of a node with an external runtime. They are separate from those of the built-in runtime,
         which ``ctl image`` and ``ctl container`` start alongside it."""
-        return self.pod_cidr.replace(".0.0/24", ".255.0/24")
+        return self.node_range(-1)
 
     @property
     def cluster_cidr(self) -> str:
         """Addresses of all nodes' pods."""
-        return self.pods or self.pod_cidr.replace(".0/24", ".0/16")
+        return self.pods or address_ranges.default_pods(self.network)
 
     @property
     def service_cidr(self) -> str:
         """Cluster IPs."""
-        if self.services:
-            return self.services
-        return "10.96.0.0/16" if self.network == 0 else f"10.{100 + self.network}.0.0/16"
+        return self.services or address_ranges.default_services(self.network)
 
     @property
     def kubernetes(self) -> str:
         """The address at which pods reach the HTTP API: the first service address, as in every Kubernetes cluster."""
-        return self.service_cidr.replace(".0.0/16", ".0.1")
+        return address_ranges.address_in(self.service_cidr, 1)
 
     @property
     def cluster_dns(self) -> str:
         """The address of the cluster's DNS: the tenth service address, as is usual."""
         if self.is_guest:
             return self.dns
-        return self.service_cidr.replace(".0.0/16", ".0.10")
+        return address_ranges.address_in(self.service_cidr, 10)
 
     @property
     def load_balancer_cidr(self) -> str:

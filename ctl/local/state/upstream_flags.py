@@ -24,7 +24,7 @@ REPLACEMENTS = {
     "etcd-servers": "--store-endpoints",
     "etcd-prefix": "--store-prefix",
     "advertise-address": "--node-ip",
-    "service-cluster-ip-range": "--network",
+    "service-cluster-ip-range": "--service-cidr",
 }
 """The flags of ``ctl up`` that change a fixed flag."""
 

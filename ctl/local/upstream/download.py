@@ -28,6 +28,8 @@ from knarr.ctl.lib.directories import user_cache
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.upstream.binaries import (
     DIRECTORY_FORM,
+    NEWEST,
+    OLDEST,
     PROGRAMS,
     Binaries,
     Version,
@@ -61,7 +63,7 @@ def resolve_binaries(value: str) -> Binaries:
         return check_directory(Path(value).expanduser() if value.startswith("~/") else Path(value))
     require_supported(int(match[1]), int(match[2]))
     minor = f"{int(match[1])}.{int(match[2])}"
-    cache = user_cache() / "kubernetes" / f"linux-{architecture()}"
+    cache = _cache()
     try:
         tag = f"v{minor}{match[3]}" if match[3] else _newest_cached(cache, minor) or _newest_released(minor)
         if not (cache / tag).exists():
@@ -82,6 +84,16 @@ def resolve_programs(kubernetes: str | os.PathLike[str] | None) -> tuple[str, st
         raise CtlError(f'kubernetes must be a string such as "1.33", or a path, not {kubernetes!r}')
     directory, version = resolve_binaries(os.fspath(kubernetes))
     return str(directory), str(version)
+
+
+def default_version() -> str:
+    """The newest supported minor version that is in the cache, or else the newest supported one."""
+    minors = [f"{NEWEST[0]}.{minor}" for minor in range(NEWEST[1], OLDEST[1] - 1, -1)]
+    return next((minor for minor in minors if _newest_cached(_cache(), minor)), minors[0])
+
+
+def _cache() -> Path:
+    return user_cache() / "kubernetes" / f"linux-{architecture()}"
 
 
 def _newest_cached(cache: Path, minor: str) -> str | None:

@@ -19,13 +19,14 @@ from knarr.control.kubelet.storage.provisioner import volume_for
 from knarr.ctl.local.backup import archive as backup
 from knarr.ctl.local.backup.archive import FORMAT, settings_of, unpack
 from knarr.ctl.local.backup.restore import populate
+from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.pki import ensure_pki
-from knarr.ctl.local.state.settings import Settings, own_address, write_settings
+from knarr.ctl.local.state.settings import Settings, write_settings
 from knarr.ctl.local.state.staging import staged
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 from knarr.raftstore import snapshot

@@ -15,7 +15,8 @@ from knarr.cri_runtime.images.oci.manifest import OCI_MANIFEST, Descriptor
 from knarr.cri_runtime.images.storage import catalog
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.images import share_images
-from knarr.ctl.local.state.settings import NETWORKS, Settings
+from knarr.ctl.local.state.ranges import NETWORKS
+from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.testkit.cluster import TemporaryCluster
 from knarr.ctl.testkit.snapshots.metadata import FORMAT, Snapshot, check_destination, write_metadata
 from knarr.ctl.testkit.snapshots.objects import Adaptation, move_ports

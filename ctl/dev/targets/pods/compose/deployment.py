@@ -22,6 +22,7 @@ from knarr.ctl.dev.targets.pods.compose.volumes import ServiceVolumes
 from knarr.ctl.dev.targets.pods.templates import REVISION, Version, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.dev.targets.start_order import COMPLETED, HOLD_FIELDS, find_waiting, has_failed, meets_condition
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.settings import read_settings
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
@@ -38,13 +39,13 @@ MOUNTED_FILES = "knarr.dev/mounted-files"
 class ComposeDeployment:
     """Call ``place`` before the revisions are computed, ``hold`` after that, and ``confirm`` after the apply.
 
-    The methods raise ApiError.
+    The methods raise ApiError and CtlError.
     """
 
     def __init__(self, context: Context, client: Client, pods: Pods, project: str) -> None:
         self._context, self._client, self._pods, self._project = context, client, pods, project
         settings = read_settings(context.layout)
-        self._node = settings.node_name
+        self._node, self._has_node_files = settings.node_name, settings.node_files
         self._placed: Application | None = None
         self._taken: ports.Taken = {}
         self._remote_claims: set[str] = set()
@@ -75,6 +76,11 @@ class ComposeDeployment:
                 required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
                 template["spec"]["affinity"] = {"nodeAffinity": required}
             paths = [item["hostPath"]["path"] for item in volumes if "hostPath" in item]
+            if paths and self._has_node_files:
+                raise CtlError(
+                    f"cannot mount {paths[0]}, because the nodes of this cluster have their own files: "
+                    "use a cluster of 'ctl up' without --node-files"
+                )
             if inodes := {path: inode for path in paths if (inode := file_inode(path))}:
                 add_metadata(template, "annotations", MOUNTED_FILES, " ".join(map(str, inodes.values())))
                 self._inodes |= inodes

@@ -1,0 +1,248 @@
+"""Reads and validates kind's configuration file, version v1alpha4. Pure.
+
+It accepts and rejects what kind does: unknown keys are errors, and any scalar may be the value of a string.
+The fields have the names of the keys, so that the classes are also the schema.
+"""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field, is_dataclass
+from ipaddress import ip_address, ip_network
+from itertools import combinations
+from typing import Any, get_args, get_origin, get_type_hints
+
+import yaml
+
+from knarr.ctl.lib.errors import CtlError
+
+API_VERSION = "kind.x-k8s.io/v1alpha4"
+CONTROL_PLANE, WORKER = "control-plane", "worker"
+NAME = r"^[a-z0-9.-]+$"
+TRUE = ("true", "True", "TRUE", "y", "Y", "yes", "Yes", "YES", "on", "On", "ON")
+FALSE = ("false", "False", "FALSE", "n", "N", "no", "No", "NO", "off", "Off", "OFF")
+
+
+@dataclass
+class Mount:
+    """An item of ``extraMounts``."""
+
+    containerPath: str = ""
+    hostPath: str = ""
+    readOnly: bool = False
+    selinuxRelabel: bool = False
+    propagation: str = ""
+
+
+@dataclass
+class PortMapping:
+    """An item of ``extraPortMappings``. A host port of 0 or -1 stands for any free one."""
+
+    containerPort: int = 0
+    hostPort: int = 0
+    listenAddress: str = ""
+    protocol: str = ""
+
+
+@dataclass
+class JsonPatch:
+    """An item of ``kubeadmConfigPatchesJSON6902``."""
+
+    group: str = ""
+    version: str = ""
+    kind: str = ""
+    patch: str = ""
+
+
+@dataclass
+class Node:
+    """An item of ``nodes``."""
+
+    role: str = ""
+    image: str = ""
+    labels: dict[str, str] = field(default_factory=dict)
+    extraMounts: list[Mount] = field(default_factory=list)
+    extraPortMappings: list[PortMapping] = field(default_factory=list)
+    kubeadmConfigPatches: list[str] = field(default_factory=list)
+    kubeadmConfigPatchesJSON6902: list[JsonPatch] = field(default_factory=list)
+
+
+@dataclass
+class Networking:
+    """The value of ``networking``."""
+
+    ipFamily: str = ""
+    apiServerPort: int = 0
+    apiServerAddress: str = ""
+    podSubnet: str = ""
+    serviceSubnet: str = ""
+    disableDefaultCNI: bool = False
+    kubeProxyMode: str = ""
+    dnsSearch: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Config:
+    """The whole file."""
+
+    kind: str = ""
+    apiVersion: str = ""
+    name: str = ""
+    nodes: list[Node] = field(default_factory=list)
+    networking: Networking = field(default_factory=Networking)
+    featureGates: dict[str, bool] = field(default_factory=dict)
+    runtimeConfig: dict[str, str] = field(default_factory=dict)
+    kubeadmConfigPatches: list[str] = field(default_factory=list)
+    kubeadmConfigPatchesJSON6902: list[JsonPatch] = field(default_factory=list)
+    containerdConfigPatches: list[str] = field(default_factory=list)
+    containerdConfigPatchesJSON6902: list[str] = field(default_factory=list)
+
+
+def parse(text: str) -> Config:
+    """The first document of a file. Raises CtlError."""
+    try:
+        document = next(yaml.compose_all(text, yaml.SafeLoader), None)
+        header = _members(document, "") if isinstance(document, yaml.MappingNode) else {}
+        version, kind = (_decode(header.get(key), str, key) for key in ("apiVersion", "kind"))
+        if version != API_VERSION:
+            raise CtlError(f"unknown apiVersion: {version} (use {API_VERSION})")
+        if kind != "Cluster":
+            raise CtlError(f"unknown kind {kind} for apiVersion: {version} (use Cluster)")
+        config: Config = _decode(document, Config, "")
+    except (yaml.YAMLError, ValueError, RecursionError) as err:
+        raise CtlError(f"unable to decode config: {err}") from err
+    return config
+
+
+def complete(config: Config, name: str, image: str) -> None:
+    """Apply the flags ``--name`` and ``--image``, and the defaults, and validate the result. Raises CtlError."""
+    config.name = name or config.name or "kind"
+    config.nodes = config.nodes or [Node()]
+    for node in config.nodes:
+        node.role = node.role or CONTROL_PLANE
+        node.image = image or node.image
+    if problems := list(_problems(config)):
+        raise CtlError("; ".join(problems))
+
+
+def _decode(node: yaml.Node | None, kind: Any, path: str) -> Any:
+    """The value of type ``kind`` at ``path``. Raises ValueError."""
+    origin = get_origin(kind) or kind
+    if node is None or _is_null(node):
+        return origin()
+    if is_dataclass(kind) and isinstance(node, yaml.MappingNode):
+        return _decode_fields(node, kind, path)
+    if origin is dict and isinstance(node, yaml.MappingNode):
+        return {key: _decode(item, get_args(kind)[1], f"{path}.{key}") for key, item in _members(node, path).items()}
+    if origin is list and isinstance(node, yaml.SequenceNode):
+        items = (item for item in node.value if not _is_null(item))
+        return [_decode(item, get_args(kind)[0], f"{path}[{index}]") for index, item in enumerate(items)]
+    if isinstance(node, yaml.ScalarNode):
+        if kind is str:
+            return node.value
+        is_quoted_literal = node.style is not None and node.value.lower() in ("true", "false")
+        if kind is bool and node.value in TRUE + FALSE and not is_quoted_literal:
+            return node.value in TRUE
+        if kind is int and node.tag.endswith((":int", ":float")) and ":" not in node.value:
+            return int(yaml.safe_load(node.value))
+    expected = {str: "a string", bool: "true or false", int: "a number", list: "a list"}.get(origin, "a mapping")
+    raise ValueError(f"line {node.start_mark.line + 1}: {path} must be {expected}")
+
+
+def _decode_fields(node: yaml.MappingNode, kind: Any, path: str) -> Any:
+    types, values = get_type_hints(kind), {}
+    for key, item in _members(node, path).items():
+        if key not in types:
+            line, where = item.start_mark.line + 1, path or "the config"
+            raise ValueError(f"line {line}: field {key} not found in {where}, which may have {', '.join(types)}")
+        values[key] = _decode(item, types[key], f"{path}.{key}".lstrip("."))
+    return kind(**values)
+
+
+def _members(node: yaml.MappingNode, path: str) -> dict[str, yaml.Node]:
+    """The values of a mapping by key, with those that ``<<`` merges into it. Raises ValueError, YAMLError."""
+    own: dict[str, yaml.Node] = {}
+    merged: dict[str, yaml.Node] = {}
+    for key, value in node.value:
+        name = _decode(key, str, f"a key of {path or 'the config'}")
+        if key.tag.endswith(":merge"):
+            for source in value.value if isinstance(value, yaml.SequenceNode) else [value]:
+                if not isinstance(source, yaml.MappingNode):
+                    raise ValueError(f"line {key.start_mark.line + 1}: the value of << must be a mapping")
+                merged = _members(source, path) | merged
+        elif name in own:
+            raise ValueError(f'line {key.start_mark.line + 1}: the key "{name}" is already defined')
+        else:
+            own[name] = value
+    return merged | own
+
+
+def _is_null(node: yaml.Node) -> bool:
+    return node.tag.endswith(":null")
+
+
+def _problems(config: Config) -> Iterator[str]:
+    if not re.fullmatch(NAME, config.name):
+        yield f"'{config.name}' is not a valid cluster name, cluster names must match `{NAME}`"
+    yield from _network_problems(config.networking)
+    for index, node in enumerate(config.nodes):
+        for problem in _node_problems(node):
+            yield f"invalid configuration for node {index}: {problem}"
+    if all(node.role != CONTROL_PLANE for node in config.nodes):
+        yield f"must have at least one {CONTROL_PLANE} node"
+
+
+def _network_problems(networking: Networking) -> Iterator[str]:
+    if not -1 <= networking.apiServerPort <= 65535:
+        yield f"invalid apiServerPort: invalid port number: {networking.apiServerPort}"
+    family = networking.ipFamily or "ipv4"
+    if family not in ("ipv4", "ipv6", "dual"):
+        yield f"invalid ipFamily: {family} (use ipv4, ipv6 or dual)"
+    if networking.kubeProxyMode not in ("", "iptables", "ipvs", "nftables", "none"):
+        yield f"invalid kubeProxyMode: {networking.kubeProxyMode} (use iptables, ipvs, nftables or none)"
+    allowed = {"ipv4": [[4]], "ipv6": [[6]]}.get(family, [[4], [6], [4, 6]])
+    for key, text in (("podSubnet", networking.podSubnet), ("serviceSubnet", networking.serviceSubnet)):
+        if text and sorted(map(_version_of, text.split(","))) not in allowed:
+            yield f"invalid {key}: {text} is not one CIDR for each IP family of the cluster ({family})"
+
+
+def _version_of(cidr: str) -> int:
+    """The IP version of a CIDR; 0 if it is invalid."""
+    try:
+        return ip_network(cidr, strict=False).version if cidr.partition("/")[2].isdecimal() else 0
+    except ValueError:
+        return 0
+
+
+def _node_problems(node: Node) -> Iterator[str]:
+    if node.role not in (CONTROL_PLANE, WORKER):
+        yield f'"{node.role}" is not a valid node role (use {CONTROL_PLANE} or {WORKER})'
+    for mount in node.extraMounts:
+        if mount.propagation not in ("", "None", "HostToContainer", "Bidirectional"):
+            yield f"invalid propagation: {mount.propagation} (use None, HostToContainer or Bidirectional)"
+    for mapping in node.extraPortMappings:
+        for key, port in (("hostPort", mapping.hostPort), ("containerPort", mapping.containerPort)):
+            if not -1 <= port <= 65535:
+                yield f"invalid {key}: invalid port number: {port}"
+        if mapping.protocol.upper() not in ("", "TCP", "UDP", "SCTP"):
+            yield f"invalid protocol: {mapping.protocol} (use TCP, UDP or SCTP)"
+        if not listen_address(mapping):
+            yield f"invalid listenAddress: {mapping.listenAddress} is not an IP address"
+    for one, other in combinations(node.extraPortMappings, 2):
+        addresses = {listen_address(one), listen_address(other)}
+        is_same_port = one.hostPort == other.hostPort > 0 and protocol_of(one) == protocol_of(other)
+        if is_same_port and (len(addresses) == 1 or "0.0.0.0" in addresses):
+            yield f"invalid extraPortMappings: two of them have the host port {one.hostPort}"
+
+
+def listen_address(mapping: PortMapping) -> str:
+    """The host's address of a mapping, with 0.0.0.0 for all addresses; empty if it is invalid."""
+    try:
+        address = ip_address(mapping.listenAddress or "0.0.0.0")
+    except ValueError:
+        return ""
+    return "0.0.0.0" if address.is_unspecified else str(address)
+
+
+def protocol_of(mapping: PortMapping) -> str:
+    """TCP, UDP or SCTP."""
+    return mapping.protocol.upper() or "TCP"

@@ -1,0 +1,146 @@
+"""``python -m knarr.ctl.admin.kind.docker_wrapper DOCKER ARG...``: the ``docker`` of ``ctl env --kind``.
+
+Scripts treat kind's nodes as containers. This serves ``exec`` and ``cp`` for the nodes of named clusters, and leaves
+every other command line to the real program DOCKER.
+"""
+
+import os
+import subprocess
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NoReturn
+
+from knarr.ctl.admin.kind.node_shell import find_node, run_on_node
+from knarr.ctl.client.context import environment_for
+from knarr.ctl.lib.errors import CtlError, report
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state import named_clusters
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.nodes import Node
+
+NETWORK = "kind"
+WITH_VALUE = ("-e", "--env", "-w", "--workdir", "-u", "--user", "--env-file", "--detach-keys")
+SUPPORTED = {"i", "interactive", "t", "tty", "privileged", "e", "env", "w", "workdir", "u", "user"}
+
+
+@dataclass
+class Exec:
+    """The command line of ``docker exec``. ``options`` has names without dashes, and their values."""
+
+    options: list[tuple[str, str]] = field(default_factory=list)
+    container: str = ""
+    argv: Sequence[str] = ()
+
+    def values(self, *names: str) -> list[str]:
+        """The values of an option with any of these names."""
+        return [value for name, value in self.options if name in names]
+
+
+def parse_exec(words: Sequence[str]) -> Exec:
+    """Read the words after ``docker exec``. Pure."""
+    result, rest = Exec(), list(words)
+    while rest and rest[0].startswith("-") and rest[0] != "--":
+        word = rest.pop(0)
+        if word.startswith("--"):
+            name, has_value, value = word.partition("=")
+            if name in WITH_VALUE and not has_value and rest:
+                value = rest.pop(0)
+            result.options.append((name[2:], value))
+            continue
+        for position, letter in enumerate(word[1:], 2):
+            if f"-{letter}" in WITH_VALUE:
+                result.options.append((letter, word[position:].removeprefix("=") or (rest.pop(0) if rest else "")))
+                break
+            result.options.append((letter, ""))
+    rest = rest[1:] if rest[:1] == ["--"] else rest
+    result.container, result.argv = "".join(rest[:1]), rest[1:]
+    return result
+
+
+def run(docker: str, words: Sequence[str]) -> int:
+    """Run a command line of docker. Raises CtlError, OSError."""
+    command, *arguments = (words[1:] if words[0] == "container" else words) or [""]
+    if command == "exec":
+        request = parse_exec(arguments)
+        if found := find_node(request.container):
+            return _exec(*found, request)
+    elif command == "cp":
+        paths = [word for word in arguments if word == "-" or not word.startswith("-")]
+        for path in paths:
+            if len(paths) == 2 and ":" in path and (found := find_node(path.partition(":")[0])):
+                return _copy(*found, paths, follows_links=bool({"-L", "--follow-link"} & {*arguments}))
+    elif words[:2] == ["network", "connect"] and NETWORK in arguments and _lacks_network(docker):
+        cli.echo(f"note: there is no network {NETWORK}: knarr's nodes pull through published ports", err=True)
+        return 0
+    elif found := next(filter(None, map(find_node, arguments)), None):
+        raise CtlError(_not_a_container(*found))
+    _run_docker(docker, words)
+
+
+def _run_docker(docker: str, words: Sequence[str]) -> NoReturn:
+    os.execv(docker, [docker, *words])
+
+
+def _lacks_network(docker: str) -> bool:
+    if not named_clusters.find_all():
+        return False
+    return subprocess.run([docker, "network", "inspect", NETWORK], capture_output=True, check=False).returncode != 0
+
+
+def _not_a_container(cluster: LocalCluster, node: Node) -> str:
+    name = cluster.settings.cluster_name
+    return (
+        f"{node.name} is a node of knarr, and only 'docker exec' and 'docker cp' treat it as a container. Its address "
+        f"is {node.ip}; 'ctl --cluster {name} status', 'down' and 'up' show, stop and start its cluster"
+    )
+
+
+def _exec(cluster: LocalCluster, node: Node, request: Exec) -> int:
+    if unsupported := [name for name, _ in request.options if name not in SUPPORTED]:
+        raise CtlError(f"'docker exec' on a node of knarr does not support the option {unsupported[0]}: omit it")
+    if not {*request.values("u", "user")} <= {"root", "0", "0:0", "root:root"}:
+        raise CtlError("'docker exec' on a node of knarr runs commands only as root: omit --user")
+    if not request.argv:
+        raise CtlError("'docker exec' requires at least 2 arguments: a node and a command")
+    files = node.files(cluster.layout)
+    if request.argv[0] == "crictl":
+        argv = [sys.executable, "-P", "-m", "knarr.ctl", "-r", files.runtime_endpoint, "cri", *request.argv[1:]]
+        return subprocess.call(argv, env=environment_for(cluster.layout.state_dir))
+    variables = {}
+    for name, has_value, value in (text.partition("=") for text in request.values("e", "env")):
+        if has_value or name in os.environ:
+            variables[name] = value if has_value else os.environ[name]
+    directory = ["/", *request.values("w", "workdir")][-1]
+    reads_input = bool(request.values("i", "interactive"))
+    return run_on_node(cluster, node, request.argv, variables=variables, directory=directory, reads_input=reads_input)
+
+
+def _copy(cluster: LocalCluster, node: Node, paths: Sequence[str], follows_links: bool) -> int:
+    """``cp -R`` has the rules of ``docker cp`` for existing destinations, and for sources that end with ``/.``."""
+    prefix = f"{node.name}:"
+    is_upload = paths[1].startswith(prefix)
+    local, remote = paths if is_upload else reversed(paths)
+    if local == "-" or local.startswith(prefix):
+        raise CtlError("'docker cp' for a node of knarr needs a path on this host: for a stream, use 'docker exec'")
+    remote = "/" + remote.removeprefix(prefix).lstrip("/")
+    path = Path(local).resolve() if follows_links or not is_upload else Path(os.path.abspath(local))  # noqa: PTH100
+    suffix = next((ending for ending in ("/.", "/") if local.endswith(ending)), "/." if local == "." else "")
+    operands = [f"{{shared}}/{path.name}{suffix}", remote]
+    flags = ["-R", "-H" if follows_links else "-P", "--preserve=mode,timestamps", "--"]
+    argv = ["cp", *flags, *(operands if is_upload else reversed(operands))]
+    return run_on_node(cluster, node, argv, shared=path.parent)
+
+
+def main() -> None:
+    """Entry point."""
+    try:
+        code = run(sys.argv[1], sys.argv[2:])
+    except BaseException as err:  # top level: every failure becomes one line and an exit code
+        code = report(err)
+    sys.exit(code)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,175 @@
+"""Reads what the kubeadm patches of a kind configuration request. Pure.
+
+Each reader takes the keys that it supports out of a patch. All that remain are reported.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import PurePosixPath
+from typing import Any
+
+import yaml
+
+from knarr.control.kubelet.config.settings import TABLE
+from knarr.ctl.admin.kind.config import JsonPatch
+from knarr.ctl.lib.errors import CtlError
+
+Document = dict[str, Any]
+
+PROGRAMS = {
+    "apiServer": "kube-apiserver",
+    "controllerManager": "kube-controller-manager",
+    "scheduler": "kube-scheduler",
+}
+KUBELET_FIELDS = {setting.flag or setting.field: setting.field for setting in TABLE if setting.field}
+"""The fields of a KubeletConfiguration that knarr's kubelet has, by flag."""
+
+
+@dataclass
+class Patch:
+    """A merge patch, and the key of the configuration that has it."""
+
+    key: str
+    kind: str
+    body: Document
+
+
+@dataclass
+class NodeRequests:
+    """``taints`` is None unless a patch replaces the default ones. ``kubelet`` has fields of its configuration."""
+
+    labels: dict[str, str] = field(default_factory=dict)
+    taints: list[str] | None = None
+    pods_max: str = ""
+    kubelet: Document = field(default_factory=dict)
+
+
+@dataclass
+class ProgramRequests:
+    """The flags of one program, and its volumes: the path on the node for each path in its container."""
+
+    flags: list[tuple[str, str]] = field(default_factory=list)
+    volumes: dict[PurePosixPath, PurePosixPath] = field(default_factory=dict)
+
+
+@dataclass
+class ClusterRequests:
+    """``programs`` is by the program's name. ``names`` are for the API server's certificate."""
+
+    programs: dict[str, ProgramRequests] = field(default_factory=dict)
+    names: list[str] = field(default_factory=list)
+
+
+def read_patches(prefix: str, texts: Sequence[str], json_patches: Sequence[JsonPatch]) -> list[Patch]:
+    """The patches of the cluster or of one node, whose keys begin with ``prefix``. Raises CtlError."""
+    patches = []
+    for index, text in enumerate(texts):
+        key = f"{prefix}kubeadmConfigPatches[{index}]"
+        for body in _documents(key, text, dict):
+            kind = str(body.pop("kind", ""))
+            body.pop("apiVersion", None)
+            body.pop("metadata", None)
+            patches.append(Patch(key, kind, body))
+    for index, patch in enumerate(json_patches):
+        key = f"{prefix}kubeadmConfigPatchesJSON6902[{index}]"
+        for operations in _documents(key, patch.patch, list):
+            patches += [Patch(key, patch.kind, _as_merge_patch(key, operation)) for operation in operations]
+    return patches
+
+
+def _documents(key: str, text: str, expected: type) -> list[Any]:
+    try:
+        documents = [document for document in yaml.safe_load_all(text) if document is not None]
+    except yaml.YAMLError as err:
+        raise CtlError(f"{key} is not valid YAML: {err}") from err
+    if not all(isinstance(document, expected) for document in documents):
+        raise CtlError(f"{key} must be a YAML {'mapping' if expected is dict else 'list'}")
+    return documents
+
+
+def _as_merge_patch(key: str, operation: object) -> Document:
+    """A JSON patch's ``add`` or ``replace``. An index stands for a new item, since the patched lists begin empty."""
+    if not isinstance(operation, dict) or not str(operation.get("path")).startswith("/"):
+        raise CtlError(f"{key}: each operation needs an op, and a path that begins with /")
+    if operation.get("op") not in ("add", "replace"):
+        return {f"{operation.get('op')} {operation['path']}": True}  # no reader takes it, so it is reported
+    value = operation.get("value")
+    first, *steps = (step.replace("~1", "/").replace("~0", "~") for step in operation["path"].split("/")[1:])
+    for step in reversed(steps):
+        value = [value] if step == "-" or step.isdecimal() else {step: value}
+    return {first: value}
+
+
+def take_node_requests(patch: Patch, requests: NodeRequests) -> None:
+    """Move what an Init-, Join- or KubeletConfiguration requests into ``requests``. Raises CtlError."""
+    if patch.kind == "KubeletConfiguration":
+        requests.pods_max = _text(patch.body.pop("maxPods", requests.pods_max))
+        for name in patch.body.keys() & KUBELET_FIELDS.values():
+            requests.kubelet[name] = patch.body.pop(name)
+        return
+    registration = _section(patch, patch.body, "nodeRegistration")
+    if (taints := registration.pop("taints", None)) is not None:
+        requests.taints = [
+            f"{taint.get('key')}={_text(taint.get('value'))}:{taint.get('effect')}"
+            for taint in _mappings(patch, "taints", taints)
+        ]
+    flags = dict(_take_flags(patch, registration, "kubeletExtraArgs"))
+    for label in filter(None, map(str.strip, flags.pop("node-labels", "").split(","))):
+        name, _, value = label.partition("=")
+        requests.labels[name] = value
+    if taint_texts := flags.pop("register-with-taints", ""):
+        requests.taints = taint_texts.split(",")
+    requests.pods_max = flags.pop("max-pods", requests.pods_max)
+    for name in flags.keys() & KUBELET_FIELDS.keys():
+        requests.kubelet[KUBELET_FIELDS[name]] = flags.pop(name)
+    registration["kubeletExtraArgs"] = flags
+
+
+def take_cluster_requests(patch: Patch, requests: ClusterRequests) -> None:
+    """Move what a ClusterConfiguration requests into ``requests``. Raises CtlError."""
+    for key, program in PROGRAMS.items():
+        section = _section(patch, patch.body, key)
+        own = requests.programs.setdefault(program, ProgramRequests())
+        own.flags += _take_flags(patch, section, "extraArgs")
+        for volume in _mappings(patch, "extraVolumes", section.pop("extraVolumes", None) or []):
+            own.volumes[PurePosixPath(_text(volume.get("mountPath")))] = PurePosixPath(_text(volume.get("hostPath")))
+    names = patch.body["apiServer"].pop("certSANs", None) or []
+    if not isinstance(names, list):
+        raise CtlError(f"{patch.key}: certSANs must be a list")
+    requests.names += map(_text, names)
+
+
+def remaining_keys(value: object, path: str = "") -> Iterator[str]:
+    """The paths of the values that no reader has taken."""
+    if not isinstance(value, dict):
+        yield path
+        return
+    for key, item in value.items():
+        yield from remaining_keys(item, f"{path}.{key}" if path else str(key))
+
+
+def _section(patch: Patch, parent: Document, key: str) -> Document:
+    section = parent[key] = parent.get(key) or {}
+    if not isinstance(section, dict):
+        raise CtlError(f"{patch.key}: {key} must be a mapping")
+    return section
+
+
+def _mappings(patch: Patch, key: str, items: object) -> list[Document]:
+    if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
+        raise CtlError(f"{patch.key}: {key} must be a list of mappings")
+    return items
+
+
+def _take_flags(patch: Patch, section: Document, key: str) -> list[tuple[str, str]]:
+    """Flags are a mapping up to kubeadm's v1beta3, and a list since v1beta4."""
+    flags = section.pop(key, None) or {}
+    if isinstance(flags, dict):
+        return [(str(name), _text(value)) for name, value in flags.items() if value is not None]
+    return [(_text(item.get("name")), _text(item.get("value"))) for item in _mappings(patch, key, flags)]
+
+
+def _text(value: object) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    return "" if value is None else str(value)

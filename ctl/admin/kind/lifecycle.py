@@ -1,0 +1,182 @@
+"""Creates a named cluster with ``ctl up``, and deletes it with ``ctl down --purge``."""
+
+import io
+import os
+import shlex
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import redirect_stdout, suppress
+from dataclasses import dataclass
+from ipaddress import IPv4Network
+from pathlib import Path
+
+from knarr.ctl.admin.down import down
+from knarr.ctl.admin.kind import contexts, docker_cli
+from knarr.ctl.admin.kind.config import Config
+from knarr.ctl.admin.kind.translate import Host, Plan, translate
+from knarr.ctl.admin.up import up
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.client.context import RUNTIME_CHOICES, Context, environment_for
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.parser import UsageError, read
+from knarr.ctl.local.host.port_offset import free_offset
+from knarr.ctl.local.host.ports import PORT_OFFSETS
+from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.state import named_clusters, reservations, topology
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
+from knarr.ctl.local.state.lock import claim
+from knarr.ctl.local.state.owned_files import check_unused
+from knarr.ctl.local.state.ranges import FIRST_NETWORKS, NETWORKS
+from knarr.ctl.local.state.resolution import free_network, node_address
+from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.linux.host_access import LOWEST_PORT
+from knarr.linux.privileges import NO_CONTAINERS
+from knarr.storage.files import make_directory, replace_file
+
+PREFERRED_OFFSET = 12_000
+"""Near this offset, no port of a cluster is one that users' own servers commonly have."""
+
+
+@dataclass(frozen=True)
+class Output:
+    """Where progress goes: ``info`` has kind's lines, and ``detail`` those of ``ctl up``."""
+
+    info: Callable[[str], None]
+    detail: Callable[[str], None]
+
+    def warn(self, text: str) -> None:
+        """Print a warning."""
+        self.info(f"WARNING: {text}")
+
+
+def create(config: Config, kubeconfig: str | None, retains: bool, output: Output) -> None:
+    """Start a new cluster, and make it kubectl's current context. Raises CtlError, OSError.
+
+    Without root, this process enters the cluster's namespaces, and stays there.
+    """
+    name, layout = config.name, named_clusters.layout_of(config.name)
+    reservation = claim(f"cluster {layout.cgroup_root}")  # another command may be creating it
+    if reservation is None or layout.settings.exists():
+        raise CtlError(f'node(s) already exist for a cluster with the name "{name}"')
+    with reservation:
+        check_unused(layout)
+        contexts.check_replaceable(name, kubeconfig, output.warn)
+        plan = translate(config, layout, _inspect_host(layout))
+        output.info(f'Creating cluster "{name}" ...')
+        for warning in plan.warnings:
+            output.warn(warning)
+        flags = [*plan.flags, *_choose_control_plane(plan, output), "--rest", "--no-kubeconfig"]
+        settings = _place(name, layout, plan)
+        with inside(layout, "ctl kind create cluster"):
+            try:
+                _prepare(layout, settings, plan)
+                _start(layout, flags, output)
+                cluster = LocalCluster.load(layout)
+                is_internal = any(flag.startswith("--node-ip=") for flag in flags)
+                server = contexts.server_of(cluster, is_internal)
+                cluster_kubeconfig.export(cluster, contexts.name_of(name), server, kubeconfig)
+            except BaseException:
+                if not retains:
+                    _run(down, layout, ["--purge"], output)
+                raise
+
+
+def _inspect_host(layout: Layout) -> Host:
+    taken = topology.host_networks()
+    if os.geteuid() != 0:  # each cluster has its own network
+        return Host(Path.cwd(), _free_port, docker_cli.published_address, taken, int(LOWEST_PORT.read_text()))
+    for directory in {DEFAULT_STATE_DIR, *reservations.reserving_clusters()} - {layout.state_dir}:
+        with suppress(OSError, CtlError):
+            other = read_settings(Layout(directory))
+            taken |= dict.fromkeys(map(IPv4Network, other.ranges), f"the cluster in {directory}")
+    return Host(Path.cwd(), _free_port, docker_cli.published_address, taken)
+
+
+def _free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("0.0.0.0", 0))
+        return int(probe.getsockname()[1])
+
+
+def _choose_control_plane(plan: Plan, output: Output) -> list[str]:
+    """Report the control plane, and return its flags. A download needs the host's network, so it happens here."""
+    if not plan.kubernetes_key:
+        output.info(" • Control plane: knarr's own (a node image with a version selects that of Kubernetes)")
+        return []
+    from knarr.ctl.local.upstream.download import default_version, resolve_binaries
+
+    try:
+        directory, version = resolve_binaries(plan.version or default_version())
+    except CtlError as err:
+        raise CtlError(f"{plan.kubernetes_key} needs Kubernetes' own control plane: {err}") from err
+    output.info(f" • Control plane: Kubernetes {version}, because of {plan.kubernetes_key}")
+    return [f"--kubernetes={directory}"]
+
+
+def _place(name: str, layout: Layout, plan: Plan) -> Settings:
+    """The first settings, with ports and ranges that no other cluster has, even if it is stopped."""
+    others = [cluster.settings for cluster in named_clusters.find_all()]
+    used_offsets = {0, *reservations.offsets(), *(other.port_offset for other in others)}
+    offsets = sorted(set(PORT_OFFSETS) - used_offsets, key=lambda offset: abs(offset - PREFERRED_OFFSET))
+    networks = sorted(set(range(FIRST_NETWORKS, NETWORKS)) - {other.network for other in others})
+    network = free_network(networks=networks, avoided=[*topology.host_networks(), *plan.subnets])
+    return Settings(plan.node_names[0], node_address(), free_offset(layout, offsets), network, cluster_name=name)
+
+
+def _prepare(layout: Layout, settings: Settings, plan: Plan) -> None:
+    make_directory(layout.state_dir, 0o755)
+    write_settings(layout, settings)  # first, so that the cluster can be deleted if this command is killed
+    for path, text in plan.files.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        replace_file(path, text, 0o600, durable=True)
+    for path in plan.directories:
+        if not path.exists():  # as with Docker's bind mounts
+            path.mkdir(parents=True)
+
+
+def _start(layout: Layout, flags: Sequence[str], output: Output) -> None:
+    output.detail(f"ctl --state-dir {layout.state_dir} up {shlex.join(flags)}")
+    _run(up, layout, flags, output)
+    if not read_settings(layout).has_node:
+        raise CtlError(NO_CONTAINERS)
+
+
+def _run(command: cli.Command, layout: Layout, flags: Sequence[str], output: Output) -> None:
+    """Run a command of ctl in this process, which saves the start of another. Raises CtlError."""
+    for variable in RUNTIME_CHOICES:  # 'ctl env' may have set them for another cluster
+        os.environ.pop(variable, None)
+    group = cli.Group("", {command.name: command})
+    try:
+        _, context, values = read(group, [command.name, *flags], lambda: Context(state_dir=layout.state_dir))
+    except UsageError as err:
+        raise CtlError(f"the configuration needs a flag that 'ctl {command.name}' refuses: {err}") from err
+    lines = io.StringIO()
+    try:
+        with redirect_stdout(lines):
+            command.run(context, **values)
+    finally:
+        for line in lines.getvalue().splitlines():
+            output.detail(line)
+
+
+def delete(name: str, kubeconfig: str | None) -> LocalCluster | None:
+    """Remove the cluster with this name, and its contexts. Returns it if it existed. Raises CtlError, OSError."""
+    cluster = named_clusters.find(name)
+    if cluster is not None:
+        # In another process, since one that has entered the namespaces of a rootless cluster cannot enter another's.
+        state_dir = cluster.layout.state_dir
+        argv = [sys.executable, "-P", "-m", "knarr.ctl", "down", "--purge"]
+        result = subprocess.run(argv, env=environment_for(state_dir), capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise CtlError(result.stderr.strip().removeprefix("error: "))
+    layout = named_clusters.layout_of(name)
+    if not layout.settings.exists():
+        try:
+            cluster_kubeconfig.forget(layout, kubeconfig)
+        except ValueError as err:
+            raise CtlError(f"failed to update kubeconfig: {err}") from err
+    return cluster

@@ -1,0 +1,118 @@
+"""Runs the host's programs with the files and the network of a node, for ``docker exec NODE`` and ``docker cp``.
+
+A node has no container, and no programs of its own. The command gets a private mount namespace whose root is the node's
+tree, with the node's mounts, and with the host's programs and libraries read-only. It also gets a PID namespace, so
+that ``pkill containerd`` in a script cannot reach the host's processes.
+"""
+
+import os
+import subprocess
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+from knarr.containers.node_files import RUNTIME_SOCKET, NodeFiles, NodeMount
+from knarr.cri_runtime.linux.namespace import sethostname, setns, unshare
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.state import named_clusters
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.nodes import Node, nodes, own_files
+from knarr.linux import constants as linux
+from knarr.linux import netns
+from knarr.linux.mount import make_all_readonly, mount
+from knarr.linux.paths import Held
+
+PROGRAM_DIRECTORIES = (
+    *("/bin", "/sbin", "/lib", "/lib64", "/usr/bin", "/usr/sbin", "/usr/lib", "/usr/lib64", "/usr/libexec"),
+    *("/usr/share", "/etc/alternatives"),
+)
+ENVIRONMENT = {
+    "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "HOME": "/root",
+    "CONTAINER_RUNTIME_ENDPOINT": f"unix://{RUNTIME_SOCKET}",
+}
+CANNOT_EXECUTE, NOT_FOUND = 126, 127
+
+
+def find_node(name: str) -> tuple[LocalCluster, Node] | None:
+    """The named cluster that has a node with this name, and the node."""
+    found = ((cluster, node) for cluster in named_clusters.find_all() for node in nodes(cluster.settings))
+    return next(((cluster, node) for cluster, node in found if node.name == name), None)
+
+
+def run_on_node(
+    cluster: LocalCluster,
+    node: Node,
+    argv: Sequence[str],
+    *,
+    variables: Mapping[str, str] | None = None,
+    directory: str = "/",
+    reads_input: bool = False,
+    shared: Path | None = None,
+) -> int:
+    """Run a command as the node's root, and return its exit code. Raises CtlError, OSError.
+
+    ``shared`` is a directory of the host, which replaces ``{shared}`` at the start of a word of ``argv``.
+    """
+    files = own_files(cluster.layout, cluster.settings, node)
+    network = node.files(cluster.layout).host_netns
+    if not network.exists():
+        name = cluster.settings.cluster_name
+        raise CtlError(f"node {node.name} is not running: start it with 'ctl --cluster {name} up'")
+    with inside(cluster.layout, "docker exec"), Held(os.open(shared or "/dev/null", linux.O_PATH)) as descriptor:
+        words = [_with_shared(word, descriptor) for word in argv] if shared else list(argv)
+        pid = os.fork()
+        if pid == 0:
+            try:
+                _enter(files, network, node.name)
+                os.chdir(directory)
+                code = _call(words, {**ENVIRONMENT, **(variables or {})}, reads_input, descriptor)
+            except BaseException as err:  # the child must not return into its parent's code
+                os.write(2, f"cannot run {argv[0]} on node {node.name}: {err}\n".encode())
+                code = NOT_FOUND if isinstance(err, FileNotFoundError) else CANNOT_EXECUTE
+            os._exit(code)
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+def _with_shared(word: str, descriptor: int) -> str:
+    prefix = "{shared}"
+    return f"/proc/self/fd/{descriptor}{word.removeprefix(prefix)}" if word.startswith(prefix) else word
+
+
+def _call(argv: Sequence[str], environment: Mapping[str, str], reads_input: bool, descriptor: int) -> int:
+    stdin = None if reads_input else subprocess.DEVNULL
+    code = subprocess.call(argv, env=environment, stdin=stdin, pass_fds=[descriptor], preexec_fn=_mount_proc)
+    return code if code >= 0 else 128 - code
+
+
+def _mount_proc() -> None:
+    """Only a process in the new PID namespace can mount its /proc. Some containers do not allow it at all."""
+    with suppress(PermissionError):
+        mount("proc", "/proc", "proc", linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC)
+
+
+def _enter(files: NodeFiles, network: Path, hostname: str) -> None:
+    with netns.opened(network) as descriptor:
+        setns(descriptor, linux.CLONE_NEWNET)
+    unshare(linux.CLONE_NEWNS | linux.CLONE_NEWUTS | linux.CLONE_NEWPID)
+    mount("", "/", "", linux.MS_REC | linux.MS_PRIVATE)
+    sethostname(hostname)
+    programs = [NodeMount(Path(path), PurePosixPath(path), True) for path in PROGRAM_DIRECTORIES]
+    mounts = [entry for entry in (*programs, *files.mounts) if entry.host_path.exists()]
+    # The tree is in the kubelet's directory, which would otherwise bring along the mounts that precede it.
+    for entry in sorted(mounts, key=lambda entry: (entry.host_path != files.kubelet, entry.node_path)):
+        _bind(files, entry)
+    os.chroot(files.tree)
+
+
+def _bind(files: NodeFiles, entry: NodeMount) -> None:
+    target = files.tree / files.locate(entry.node_path).node_path.relative_to("/")
+    if not os.path.lexists(target) and entry.host_path.is_dir():
+        target.mkdir(parents=True)
+    if target.is_symlink() or not target.exists():  # see ``NodeFiles.create``
+        return
+    mount(str(entry.host_path), str(target), "", linux.MS_BIND | linux.MS_REC)
+    if entry.is_read_only:
+        with Held(os.open(target, linux.O_PATH)) as tree:
+            make_all_readonly(tree)

@@ -1,0 +1,57 @@
+"""Writes the directory that ``ctl env --kind`` puts on the PATH. Nothing else ever provides a program named kind."""
+
+import hashlib
+import os
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.errors import CtlError
+from knarr.storage.files import replace_file
+
+HEADER = "#!/bin/sh\n# Written by 'ctl env --kind'.\n"
+DOCKER = """\
+case "$1" in
+    exec | cp | container | network | inspect | port | logs | start | stop | restart | pause | unpause | kill | update)
+        exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;;
+esac
+exec {docker} "$@"
+"""
+FAR_FUTURE_S = 2**31 - 1
+"""The modification time of kind. A Makefile that has it as a target would replace one that is older than its bin/."""
+
+
+def write_scripts() -> Path:
+    """Create or update ``kind``, and a wrapper of ``docker`` if that is installed. Raises CtlError."""
+    python, docker = shlex.join([sys.executable, "-P", "-m"]), _installed_docker()
+    scripts = {"kind": f'exec {python} knarr.ctl kind "$@"\n'}
+    if docker:
+        scripts["docker"] = DOCKER.format(python=python, docker=shlex.quote(docker))
+    key = hashlib.sha256(os.fsencode(f"{sys.executable}\0{docker}")).hexdigest()[:12]
+    directory = (user_cache() / "kind" / key).absolute()
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        for name, script in scripts.items():
+            replace_file(directory / name, os.fsencode(HEADER + script), 0o755, durable=False, shared=True)
+        os.utime(directory / "kind", (FAR_FUTURE_S, FAR_FUTURE_S))
+    except OSError as err:
+        raise CtlError(f"cannot write to {directory}: {err.strerror}; XDG_CACHE_HOME chooses another cache") from err
+    return directory
+
+
+def _installed_docker() -> str:
+    """The first docker on PATH that is not such a wrapper, which would call itself; empty if there is none."""
+    for entry in os.get_exec_path():
+        if (path := shutil.which("docker", path=entry)) and not _is_wrapper(Path(path)):
+            return str(Path(path).absolute())
+    return ""
+
+
+def _is_wrapper(path: Path) -> bool:
+    try:
+        with path.open("rb") as file:
+            return file.read(len(HEADER)) in (HEADER.encode(), b"")  # a power cut can leave the file empty
+    except PermissionError:
+        return False

@@ -1,0 +1,348 @@
+"""Translates a kind configuration into flags of ``ctl up`` and files of a state directory.
+
+It reaches the host only through :class:`Host`. Every error and warning names the key of the configuration.
+"""
+
+import json
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from ipaddress import IPv4Network, ip_address
+from pathlib import Path, PurePosixPath
+
+from knarr.containers.node_files import KUBELET, NodeFiles, NodeMount
+from knarr.control.api.cluster.nodes import CONTROL_PLANE as CONTROL_PLANE_ROLE
+from knarr.control.kubelet.config import settings as kubelet_settings
+from knarr.control.kubelet.config.thresholds import SettingError
+from knarr.ctl.admin.kind import kubeadm_patches as kubeadm
+from knarr.ctl.admin.kind.config import CONTROL_PLANE, Config, Node, PortMapping, listen_address, protocol_of
+from knarr.ctl.admin.kind.containerd_patches import Registries
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state import options, ranges
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.node_specs import check_node_name, normalize
+from knarr.ctl.local.upstream.binaries import Version
+from knarr.linux.host_access import shift_port
+from knarr.network.published_ports import PublishedPort
+
+API_PORT = 6443
+KIND_SUBNETS = ("10.244.0.0/16", "10.96.0.0/16")
+"""kind's default ranges. Many configurations only repeat them."""
+PATH_FLAGS = ("file", "config", "path", "dir", "ca", "certificate", "key", "authority", "kubeconfig")
+"""The last words of the flags whose values are paths."""
+UNREAD_PATHS = {
+    "/etc/containerd/config.toml": "the runtime is knarr's",
+    "/var/lib/containerd": "the runtime keeps its images in the state directory",
+    "/var/lib/etcd": "the store keeps its data in the state directory",
+    "/var/local-path-provisioner": "the volumes of claims are in the state directory",
+    "/etc/kubernetes/manifests": "the kubelet runs no static pods unless a patch sets staticPodPath",
+    "/usr/local/share/ca-certificates": "the runtime trusts the host's CAs, and those in /etc/containerd/certs.d",
+    "/etc/ssl/certs": "the runtime trusts the host's CAs, and those in /etc/containerd/certs.d",
+    f"{KUBELET}/config.json": "the kubelet reads no logins there: use imagePullSecrets",
+}
+"""Where programs of kind's nodes read files, while knarr's do not."""
+
+
+@dataclass(frozen=True)
+class Host:
+    """What a translation needs to know. ``taken``: the address ranges in use, each with its owner."""
+
+    directory: Path
+    free_port: Callable[[], int]
+    find_container: Callable[[str, int], str]
+    taken: Mapping[IPv4Network, str] = field(default_factory=dict)
+    lowest_port: int = 0
+
+
+@dataclass
+class Plan:
+    """``kubernetes_key`` is the key that needs Kubernetes' own control plane, and ``version`` that of a node image.
+
+    ``files`` are to be written, and ``directories`` to be created unless they exist, before the start.
+    """
+
+    node_names: list[str] = field(default_factory=list)
+    flags: list[str] = field(default_factory=list)
+    kubernetes_key: str = ""
+    version: str = ""
+    files: dict[Path, str] = field(default_factory=dict)
+    directories: list[Path] = field(default_factory=list)
+    ports: list[PublishedPort] = field(default_factory=list)
+    subnets: list[IPv4Network] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+def translate(config: Config, layout: Layout, host: Host) -> Plan:
+    """The plan for a complete and valid configuration. Raises CtlError."""
+    return _Translation(config, layout, host).run()
+
+
+def node_names(name: str, nodes: Sequence[Node]) -> list[str]:
+    """kind's names: NAME-ROLE, with a number from the second node of a role."""
+    counts: Counter[str] = Counter()
+    names = []
+    for node in nodes:
+        counts[node.role] += 1
+        names.append(f"{name}-{node.role}{counts[node.role] if counts[node.role] > 1 else ''}")
+    return names
+
+
+def version_of(image: str) -> str:
+    """The version of Kubernetes in the tag of a node image; empty if it has none."""
+    tag = image.partition("@")[0].rpartition("/")[2].partition(":")[2]
+    version = Version.parse(tag)
+    if version is None:
+        return ""
+    is_prerelease = tag.partition("-")[2].startswith(("alpha.", "beta.", "rc."))
+    return tag.removeprefix("v") if is_prerelease else str(version)
+
+
+@contextmanager
+def _in_key(key: str) -> Iterator[None]:
+    """Report an invalid value with its key."""
+    try:
+        yield
+    except (ValueError, SettingError) as err:
+        raise CtlError(f"{key}: {err}") from err
+
+
+class _Translation:
+    def __init__(self, config: Config, layout: Layout, host: Host) -> None:
+        self._config, self._layout, self._host = config, layout, host
+        self._plan = Plan()
+        self._cluster = kubeadm.ClusterRequests()
+        self._api_port = max(config.networking.apiServerPort, 0)
+
+    def run(self) -> Plan:
+        config, plan = self._config, self._plan
+        names = node_names(config.name, config.nodes)
+        first = next(index for index, node in enumerate(config.nodes) if node.role == CONTROL_PLANE)
+        order = [first, *(index for index in range(len(config.nodes)) if index != first)]
+        plan.node_names = [names[index] for index in order]
+        with _in_key("name"):
+            check_node_name(names[first])
+        plan.flags += [f"--node-name={names[first]}", f"--nodes={len(order)}", "--node-files", "--node-networks"]
+        self._images()
+        node_files = [self._node(number, index, names[index]) for number, index in enumerate(order, 1)]
+        self._networking()
+        self._control_plane(node_files[0])
+        self._registries(node_files[0])
+        plan.warnings = list(dict.fromkeys(plan.warnings))  # a patch of the cluster is read for each node
+        return plan
+
+    def _warn(self, key: str, text: str) -> None:
+        self._plan.warnings.append(f"{key}: {text}")
+
+    def _need_kubernetes(self, key: str) -> None:
+        self._plan.kubernetes_key = self._plan.kubernetes_key or key
+
+    def _images(self) -> None:
+        nodes = sorted(self._config.nodes, key=lambda node: node.role != CONTROL_PLANE)
+        self._plan.version = version_of(nodes[0].image)
+        if self._plan.version:
+            self._need_kubernetes(f"the image {nodes[0].image}")
+        for image in dict.fromkeys(node.image for node in nodes if node.image):
+            if not version_of(image):
+                self._warn(f"image {image}", "it is not used, and its tag is not a version of Kubernetes")
+            elif version_of(image) != self._plan.version:
+                self._warn(f"image {image}", "it is not used: only that of the control plane selects a version")
+            elif not image.partition("@")[0].rpartition(":")[0].endswith("kindest/node"):
+                self._warn(f"image {image}", "only its tag is used, so the nodes lack the files that it adds")
+
+    def _node(self, number: int, index: int, name: str) -> NodeFiles:
+        """Add the ``--node-spec`` flags and the kubelet's file of a node."""
+        node, key = self._config.nodes[index], f"nodes[{index}]"
+        requests = self._read_patches(node, key, is_first=number == 1)
+        labels = node.labels | requests.labels
+        taints = requests.taints or []
+        if number > 1:
+            self._add_spec(key, number, f"name={name}")
+        if node.role == CONTROL_PLANE:
+            labels[CONTROL_PLANE_ROLE] = ""
+            if requests.taints is None and len(self._config.nodes) > 1:
+                taints = [f"{CONTROL_PLANE_ROLE}:NoSchedule"]
+            if number > 1:
+                self._warn(f"{key}.role", "the node gets the label and the taint, but only the first has an API server")
+        for label, value in labels.items():
+            if "," in label + value:
+                raise CtlError(f"{key}.labels: {label}={value} has a comma")
+            self._add_spec(f"{key}.labels", number, f"label={label}={value}")
+        for taint in taints:
+            self._add_spec(f"{key}: taints", number, f"taint={taint}")
+        if requests.pods_max:
+            self._add_spec(f"{key}: maxPods", number, f"max-pods={requests.pods_max}")
+        for position, mapping in enumerate(node.extraPortMappings):
+            self._port(f"{key}.extraPortMappings[{position}]", number, mapping)
+        layout = self._layout if number == 1 else Layout(self._layout.state_dir / "nodes" / str(number))
+        files = NodeFiles.of(layout.kubelet, layout.runtime_socket, list(self._mounts(key, number, node)))
+        self._kubelet(key, files, requests.kubelet)
+        return files
+
+    def _add_spec(self, key: str, number: int, text: str) -> None:
+        with _in_key(key):
+            self._plan.flags.append(f"--node-spec={normalize(f'{number}:{text}')}")
+
+    def _read_patches(self, node: Node, key: str, is_first: bool) -> kubeadm.NodeRequests:
+        """Read the patches of the cluster, and then those of the node."""
+        shared = kubeadm.read_patches("", self._config.kubeadmConfigPatches, self._config.kubeadmConfigPatchesJSON6902)
+        own = kubeadm.read_patches(f"{key}.", node.kubeadmConfigPatches, node.kubeadmConfigPatchesJSON6902)
+        other_kinds = ("JoinConfiguration",) if is_first else ("InitConfiguration", "ClusterConfiguration")
+        requests = kubeadm.NodeRequests()
+        for patch in (*(patch for patch in shared if patch.kind not in other_kinds), *own):
+            if patch.kind in other_kinds:
+                self._warn(patch.key, f"as with kind, {patch.kind} does not apply to this node")
+                continue
+            if patch.kind == "ClusterConfiguration":
+                kubeadm.take_cluster_requests(patch, self._cluster)
+            elif patch.kind in ("InitConfiguration", "JoinConfiguration", "KubeletConfiguration"):
+                kubeadm.take_node_requests(patch, requests)
+            for path in kubeadm.remaining_keys(patch.body):
+                self._warn(patch.key, f"{path} of {patch.kind or 'a patch without a kind'} has no effect in knarr")
+        return requests
+
+    def _port(self, key: str, number: int, mapping: PortMapping) -> None:
+        address, protocol = listen_address(mapping), protocol_of(mapping)
+        if protocol == "SCTP" or ":" in address:
+            return self._warn(key, "the port is not published, because only TCP and UDP over IPv4 are supported")
+        if mapping.containerPort <= 0:
+            raise CtlError(f"{key}: containerPort is required")
+        host_port = mapping.hostPort if mapping.hostPort > 0 else self._host.free_port()
+        if (number, mapping.containerPort, protocol) == (1, API_PORT, "TCP"):
+            if self._api_port not in (0, host_port):
+                return self._warn(key, "the port is not published: the API server has only networking.apiServerPort")
+            self._api_port = host_port
+            return None
+        port = PublishedPort(address, host_port, mapping.containerPort, protocol)
+        if any(map(port.conflicts_with, self._plan.ports)):
+            raise CtlError(f"{key}: another node has the host port {host_port}")
+        self._plan.ports.append(port)
+        self._add_spec(key, number, f"port={port}")
+        if (shifted := shift_port(host_port, self._host.lowest_port)) != host_port:
+            self._warn(key, f"without root, the host's port is {shifted} instead of {host_port}")
+        elif mapping.hostPort <= 0:
+            self._warn(key, f"'docker port' does not know the node; the host's port is {host_port}")
+        return None
+
+    def _mounts(self, node_key: str, number: int, node: Node) -> Iterator[NodeMount]:
+        for position, extra in enumerate(node.extraMounts):
+            key = f"{node_key}.extraMounts[{position}]"
+            if not extra.hostPath or not extra.containerPath.startswith("/"):
+                raise CtlError(f"{key}: hostPath is required, and containerPath must be an absolute path")
+            written = NodeMount(
+                self._host.directory / extra.hostPath, PurePosixPath(extra.containerPath), extra.readOnly
+            )
+            with _in_key(key):
+                mount = NodeMount.parse(str(written))
+            self._add_spec(key, number, f"mount={mount}")
+            self._plan.directories.append(mount.host_path)
+            if extra.selinuxRelabel:
+                self._warn(f"{key}.selinuxRelabel", "the files are not relabeled")
+            for path, reason in UNREAD_PATHS.items():
+                if mount.node_path.is_relative_to(path):
+                    self._warn(key, f"only pods see {mount.node_path}: {reason}")
+            if KUBELET.is_relative_to(mount.node_path):
+                self._warn(key, "the kubelet keeps its files in the state directory")
+            yield mount
+
+    def _kubelet(self, key: str, files: NodeFiles, requested: kubeadm.Document) -> None:
+        # As with kind, images are never removed: one that was loaded could not be pulled again.
+        fields = {"imageGCHighThresholdPercent": 100, **requested}
+        for name in fields.keys() & {"podLogsDir", "staticPodPath"}:
+            fields[name] = _host_path(files, str(fields[name]))
+        with _in_key(f"{key}: the settings of the kubelet"):
+            kubelet_settings.settings_of(fields, {})
+        document = {"apiVersion": kubelet_settings.API_VERSION, "kind": kubelet_settings.KIND, **fields}
+        self._plan.files[files.kubelet / kubelet_settings.CONFIG] = json.dumps(document, indent=2, default=str) + "\n"
+
+    def _networking(self) -> None:
+        networking = self._config.networking
+        if networking.ipFamily == "ipv6":
+            raise CtlError("networking.ipFamily: ipv6 is not supported: knarr's pods and Services use IPv4")
+        if networking.ipFamily == "dual":
+            self._warn("networking.ipFamily", "pods and Services get only IPv4 addresses")
+        if networking.disableDefaultCNI:
+            self._warn("networking.disableDefaultCNI", "pods use knarr's network, even if you install a CNI plugin")
+        if networking.kubeProxyMode not in ("", "iptables"):
+            self._warn("networking.kubeProxyMode", "knarr's own proxy serves the Services")
+        if networking.dnsSearch:
+            self._warn("networking.dnsSearch", "pods get the host's search domains; set dnsConfig.searches in a pod")
+        self._subnet("networking.podSubnet", networking.podSubnet, "--pod-network-cidr", ranges.pod_range)
+        self._subnet("networking.serviceSubnet", networking.serviceSubnet, "--service-cidr", ranges.service_range)
+        self._api_address("networking.apiServerAddress", networking.apiServerAddress or "127.0.0.1")
+        if 0 < self._api_port < self._host.lowest_port:
+            raise CtlError(f"networking.apiServerPort: without root, it must be {self._host.lowest_port} or higher")
+        if self._api_port:
+            self._plan.flags.append(f"--apiserver-port={self._api_port}")
+
+    def _subnet(self, key: str, text: str, flag: str, validate: Callable[[str], str]) -> None:
+        cidr = next((cidr for cidr in text.split(",") if "." in cidr), "")
+        if not cidr:
+            return
+        network = IPv4Network(cidr, strict=False)
+        if network != ranges.LOAD_BALANCERS and network.supernet_of(ranges.LOAD_BALANCERS):
+            network = next(part for part in network.subnets(new_prefix=16) if part != ranges.LOAD_BALANCERS)
+            self._warn(key, f"only {network} is used, because load balancers have addresses in {cidr}")
+        with _in_key(key):
+            cidr = validate(str(network))
+        overlap = ranges.find_overlap([cidr], self._host.taken)
+        if not overlap:
+            self._plan.flags.append(f"{flag}={cidr}")
+            self._plan.subnets.append(network)
+        elif cidr in KIND_SUBNETS:
+            self._warn(key, f"another range is used, because {overlap}")
+        else:
+            raise CtlError(f"{key}: {overlap}: choose another range, or omit the key")
+
+    def _api_address(self, key: str, text: str) -> None:
+        with _in_key(key):
+            address = ip_address(text)
+        if address.is_unspecified or text == "127.0.0.1":
+            return
+        if address.version == 6 or address.is_loopback:
+            raise CtlError(f"{key}: use 127.0.0.1, 0.0.0.0, or an IPv4 address of a network interface")
+        self._plan.flags.append(f"--node-ip={address}")
+
+    def _control_plane(self, files: NodeFiles) -> None:
+        config, flags = self._config, self._plan.flags
+        for key, flag, values in (
+            ("featureGates", "--feature-gates", config.featureGates),
+            ("runtimeConfig", "--runtime-config", config.runtimeConfig),
+        ):
+            if values:
+                self._need_kubernetes(key)
+                with _in_key(key):
+                    switches = options.switches(",".join(f"{name}={value}" for name, value in values.items()))
+                flags.append(f"{flag}={switches}")
+        for program, requests in self._cluster.programs.items():
+            for name, value in requests.flags:
+                self._need_kubernetes(f"the flag {name} of {program} in kubeadmConfigPatches")
+                if value.startswith("/") and name.endswith(PATH_FLAGS):
+                    value = _host_path(files, _path_on_node(value, requests.volumes))
+                flags.append(f"--{program}-arg={name}={value}")
+        if self._cluster.names:
+            with _in_key("kubeadmConfigPatches: certSANs"):
+                flags.append(f"--apiserver-cert-extra-sans={options.host_names(','.join(self._cluster.names))}")
+
+    def _registries(self, files: NodeFiles) -> None:
+        registries = Registries(self._host.find_container, lambda path: _host_path(files, path))
+        registries.read(self._config.containerdConfigPatches)
+        self._plan.warnings += registries.warnings
+        if text := registries.render():
+            self._plan.files[self._layout.registries] = text
+        if self._config.containerdConfigPatchesJSON6902:
+            self._warn(
+                "containerdConfigPatchesJSON6902", "it has no effect: use containerdConfigPatches for registries"
+            )
+
+
+def _path_on_node(path: str, volumes: Mapping[PurePosixPath, PurePosixPath]) -> str:
+    """Where a path in the container of a control plane's program is on its node."""
+    for mount_path in sorted(volumes, reverse=True):
+        if PurePosixPath(path).is_relative_to(mount_path):
+            return str(volumes[mount_path] / PurePosixPath(path).relative_to(mount_path))
+    return path
+
+
+def _host_path(files: NodeFiles, path: str) -> str:
+    return str(files.translate("/" / PurePosixPath(path)).host_path)

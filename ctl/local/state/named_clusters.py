@@ -1,0 +1,75 @@
+"""Finds the clusters that have names. Each is a state directory, whose settings have the name."""
+
+import hashlib
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.ctl.lib import defaults
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+
+VARIABLE = "KNARR_CLUSTERS_DIR"
+CONTEXT_PREFIX = "kind-"
+DEFAULT_NAME = "knarr"
+"""The name of the cluster of ``ctl up``, as in kubectl's config."""
+DIRECTORY_NAME_MAX = 12
+
+
+def parent_directory() -> Path:
+    """The directory of all named clusters. It is beside the default cluster's, which ``ctl down --purge`` removes."""
+    return Path(os.environ.get(VARIABLE) or f"{defaults.STATE_DIR}-clusters").absolute()
+
+
+def directory_name(name: str) -> str:
+    """The name of a cluster's directory. It is short, because the paths of sockets are limited. Pure."""
+    if len(name) <= DIRECTORY_NAME_MAX and re.fullmatch(r"[a-z0-9][a-z0-9.-]*", name):
+        return name
+    digest = hashlib.sha256(os.fsencode(name)).hexdigest()
+    return f"{re.sub('[^a-z0-9]', '', name)[:3]}_{digest[:8]}"  # no cluster has an underscore in its name
+
+
+def layout_of(name: str) -> Layout:
+    """Where the cluster with this name is, or would be."""
+    return Layout(parent_directory() / directory_name(name))
+
+
+def is_cluster_of(name: str, cluster: LocalCluster) -> bool:
+    """Whether ``cluster`` was created with this name. Its place alone is no proof. Pure."""
+    is_in_place = cluster.layout.state_dir.name == directory_name(name)
+    return bool(name) and is_in_place and cluster.settings.cluster_name == name
+
+
+def find(name: str) -> LocalCluster | None:
+    """The cluster with this name, if there is one. Raises LocalClusterError if its settings are damaged."""
+    layout = layout_of(name)
+    if not layout.settings.exists():
+        return None
+    cluster = LocalCluster.load(layout)
+    return cluster if is_cluster_of(name, cluster) else None
+
+
+def find_all() -> list[LocalCluster]:
+    """All named clusters whose settings can be read, by name."""
+    clusters = []
+    for path in parent_directory().glob("*"):
+        with suppress(OSError, LocalClusterError):
+            cluster = LocalCluster.load(Layout(path))
+            if is_cluster_of(cluster.settings.cluster_name, cluster):
+                clusters.append(cluster)
+    return sorted(clusters, key=lambda cluster: cluster.settings.cluster_name)
+
+
+def state_dir_of(name: str) -> Path:
+    """The state directory for ``--cluster``, which also takes the name in kubectl's config. Raises
+    LocalClusterError."""
+    if cluster := find(name) or find(name.removeprefix(CONTEXT_PREFIX)):
+        return cluster.layout.state_dir
+    if name == DEFAULT_NAME:
+        return Path(defaults.STATE_DIR)
+    raise LocalClusterError(
+        f"there is no cluster \"{name}\" on this host: 'ctl clusters' lists them, and --context selects any cluster "
+        "of kubectl's config"
+    )

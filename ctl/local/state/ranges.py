@@ -1,0 +1,77 @@
+"""The address ranges of a cluster: the numbered sets of ``--network``, and those that users name. Pure."""
+
+from collections.abc import Iterable, Mapping
+from ipaddress import IPv4Network
+
+NETWORKS = 50
+"""The number of sets, and so the largest number of clusters that run at the same time."""
+FIRST_NETWORKS = 10
+"""The sets that every release has. Named clusters leave them to the others."""
+LOAD_BALANCERS = IPv4Network("10.98.0.0/16")
+"""The addresses of all clusters' load balancers."""
+NODE_PREFIX = 24
+"""The prefix length of one node's pod addresses."""
+RESERVED = tuple(map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3")))
+
+
+def default_pods(network: int) -> str:
+    """The range of all pods in the set ``network``."""
+    first = 244 if network < FIRST_NETWORKS else 150
+    return f"10.{first + network}.0.0/16"
+
+
+def default_services(network: int) -> str:
+    """The range of cluster IPs in the set ``network``."""
+    if network == 0:
+        return "10.96.0.0/16"
+    first = 100 if network < FIRST_NETWORKS else 110
+    return f"10.{first + network}.0.0/16"
+
+
+def node_range(pods: str, index: int) -> str:
+    """The range of one node, counted from 0, within that of all ``pods``."""
+    first = IPv4Network(pods).network_address + (index << 32 - NODE_PREFIX)
+    return f"{first}/{NODE_PREFIX}"
+
+
+def address_in(cidr: str, index: int) -> str:
+    """An address of a range, counted from 0."""
+    return str(IPv4Network(cidr).network_address + index)
+
+
+def node_count(pods: str) -> int:
+    """How many nodes can have a range within ``pods``."""
+    return 1 << NODE_PREFIX - IPv4Network(pods).prefixlen
+
+
+def pod_range(text: str) -> str:
+    """Validate a range for pods. Raises ValueError."""
+    return _own_range(text, NODE_PREFIX)
+
+
+def service_range(text: str) -> str:
+    """Validate a range for Services, whose tenth address is that of the DNS. Raises ValueError."""
+    return _own_range(text, 28)
+
+
+def _own_range(text: str, prefix_max: int) -> str:
+    try:
+        network = IPv4Network(text, strict=False)
+    except ValueError:
+        raise ValueError(f"{text!r} is not a range of IPv4 addresses, such as 10.32.0.0/16") from None
+    if network.prefixlen > prefix_max:
+        raise ValueError(f"{text} is too small: the prefix length must be {prefix_max} or less")
+    if network.overlaps(LOAD_BALANCERS):
+        raise ValueError(f"{text} overlaps {LOAD_BALANCERS}, the addresses of load balancers: choose another range")
+    if any(map(network.overlaps, RESERVED)):
+        raise ValueError(f"{text} contains reserved addresses: choose a private range, such as 10.32.0.0/16")
+    return str(network)
+
+
+def find_overlap(own: Iterable[str], taken: Mapping[IPv4Network, str]) -> str:
+    """Describe the first of the ranges ``own`` that overlaps one of ``taken``, which has their owners; else ""."""
+    for cidr in own:
+        for other, owner in taken.items():
+            if IPv4Network(cidr).overlaps(other):
+                return f"{cidr} overlaps {other} of {owner}"
+    return ""

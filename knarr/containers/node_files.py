@@ -1,0 +1,180 @@
+"""The files of a node that has its own directory tree (``ctl up --node-files``).
+
+A path on such a node is a path in its tree, unless it is below a *mount*: one that the user has specified, or one of
+those that every node offers. Nothing is mounted on the host for this. The kubelet translates the path of each volume,
+and gives a container the mounts below that path as additional mounts.
+
+This keeps the host tidy. It confines no pod, because ``/dev``, ``/proc`` and the runtime's socket are the host's.
+"""
+
+import errno
+import os
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+from urllib.parse import quote, unquote
+
+TREE = "node"
+"""The name of the tree in the kubelet's directory, which only root may enter."""
+ROOT = PurePosixPath("/")
+KUBELET = PurePosixPath("/var/lib/kubelet")
+SECCOMP_PROFILES = KUBELET / "seccomp"
+POD_LOGS = PurePosixPath("/var/log/pods")
+RUNTIME_SOCKET = PurePosixPath("/run/containerd/containerd.sock")
+REGISTRY_HOSTS = PurePosixPath("/etc/containerd/certs.d")
+DIRECTORIES = (
+    *("etc/cni/net.d", "etc/containerd", "etc/kubernetes/manifests", "home", "media", "mnt", "opt/cni/bin", "root"),
+    *("run", "srv", "usr/local/bin", "usr/local/share", "var/lib", "var/log/containers", "var/log/pods"),
+)
+TEMPORARY_DIRECTORIES = ("tmp", "var/tmp")
+COPIED_FILES = ("etc/localtime", "etc/os-release", "etc/resolv.conf", "etc/ssl/certs/ca-certificates.crt")
+"""Pods commonly mount these, and expect every node to have them."""
+LINKS_MAX = 40
+
+
+class NodeMount(NamedTuple):
+    """A file or directory of the host, which the node has at ``node_path``."""
+
+    host_path: Path
+    node_path: PurePosixPath
+    is_read_only: bool = False
+
+    def __str__(self) -> str:
+        paths = (quote(os.fsencode(path)) for path in (self.host_path, self.node_path))
+        return ":".join(paths) + (":ro" if self.is_read_only else "")
+
+    @classmethod
+    def parse(cls, text: str) -> "NodeMount":
+        """Read ``HOST_PATH:NODE_PATH[:ro]``, whose paths may be percent-encoded. Raises ValueError."""
+        paths = [unquote(word, errors="surrogateescape") for word in text.removesuffix(":ro").split(":")]
+        has_blanks = any(map(str.isspace, text))
+        if len(paths) != 2 or has_blanks or not all(path.startswith("/") for path in paths):
+            raise ValueError(f"{text!r} is not HOST_PATH:NODE_PATH[:ro] with absolute paths; write a blank as %20")
+        node_path = ROOT / os.path.normpath(paths[1]).lstrip("/")
+        if node_path == ROOT:
+            raise ValueError(f"{text!r} would replace all files of the node: choose a path below /")
+        if node_path.is_relative_to("/var/run"):  # it is a link
+            node_path = "/run" / node_path.relative_to("/var/run")
+        return cls(Path(paths[0]), node_path, text.endswith(":ro"))
+
+
+class Location(NamedTuple):
+    """A path on the node, without symbolic links, and where it is on the host."""
+
+    node_path: PurePosixPath
+    host_path: Path
+    is_read_only: bool = False
+
+
+@dataclass(frozen=True)
+class NodeFiles:
+    """The files of the node whose kubelet has the directory ``kubelet``."""
+
+    kubelet: Path
+    mounts: Sequence[NodeMount] = ()
+
+    @classmethod
+    def of(cls, kubelet: Path, runtime_socket: Path, extra: Sequence[NodeMount]) -> "NodeFiles":
+        """The files of a node with the standard mounts, which those of ``extra`` override."""
+        standard = [
+            *(NodeMount(Path(path), PurePosixPath(path)) for path in ("/dev", "/proc", "/sys")),
+            NodeMount(kubelet, KUBELET),
+            NodeMount(runtime_socket, RUNTIME_SOCKET),
+        ]
+        if (modules := Path("/lib/modules")).is_dir():
+            standard.append(NodeMount(modules, PurePosixPath(modules), is_read_only=True))
+        by_path = {mount.node_path: mount for mount in (*standard, *extra)}
+        return cls(kubelet, sorted(by_path.values(), key=lambda mount: mount.node_path))
+
+    @property
+    def tree(self) -> Path:
+        """The node's root directory."""
+        return self.kubelet / TREE
+
+    def locate(self, path: str | PurePosixPath) -> Location:
+        """Resolve an absolute path as the node would: symbolic links and ``..`` stay on it. Raises OSError.
+
+        A path in the kubelet's directory on the host stands for itself, since drivers and claims have such paths.
+        """
+        path = PurePosixPath(path)
+        if path.is_relative_to(self.kubelet):
+            path = KUBELET / path.relative_to(self.kubelet)
+        resolved, remaining, links = ROOT, list(path.parts[1:]), 0
+        while remaining:
+            name = remaining.pop(0)
+            step = resolved.parent if name == ".." else resolved / name
+            target = self._link_target(step)
+            if target is None:
+                resolved = step
+                continue
+            if (links := links + 1) > LINKS_MAX:
+                raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
+            if target.is_absolute():
+                resolved, target = ROOT, PurePosixPath(*target.parts[1:])
+            remaining = [*target.parts, *remaining]
+        return self.translate(resolved)
+
+    def translate(self, node_path: PurePosixPath) -> Location:
+        """The location of a path that has no symbolic links. Pure."""
+        for mount in reversed(self.mounts):
+            if node_path.is_relative_to(mount.node_path):
+                host_path = mount.host_path / node_path.relative_to(mount.node_path)
+                return Location(node_path, host_path, mount.is_read_only)
+        return Location(node_path, self.tree / node_path.relative_to(ROOT))
+
+    def mounts_of(self, path: str) -> list[NodeMount]:
+        """The mounts that together show a path of the node: its own, and those below it, outer ones first.
+
+        Their node paths are relative to ``path``. Raises OSError.
+        """
+        top = self.locate(path)
+        below = (mount for mount in self.mounts if top.node_path in mount.node_path.parents)
+        own = NodeMount(top.host_path, PurePosixPath(), top.is_read_only)
+        return [own, *(mount._replace(node_path=mount.node_path.relative_to(top.node_path)) for mount in below)]
+
+    def _link_target(self, node_path: PurePosixPath) -> PurePosixPath | None:
+        if any(mount.node_path == node_path for mount in self.mounts):  # the host resolves the source of a mount
+            return None
+        host_path = self.translate(node_path).host_path
+        return PurePosixPath(host_path.readlink()) if host_path.is_symlink() else None
+
+    def create(self, node_name: str) -> None:
+        """Create the tree of a new node, and the mount points that are missing. Raises OSError."""
+        machine_id = self.tree / "etc/machine-id"
+        if not os.path.lexists(machine_id):
+            self._create_tree(node_name)
+            machine_id.write_text(f"{os.urandom(16).hex()}\n")  # last, since it marks the tree as complete
+        for mount in self.mounts:
+            self._create_mount_point(mount)
+
+    def _create_tree(self, node_name: str) -> None:
+        for name in (*DIRECTORIES, *TEMPORARY_DIRECTORIES, "etc/ssl/certs"):
+            (self.tree / name).mkdir(parents=True, exist_ok=True)
+        for name in TEMPORARY_DIRECTORIES:
+            (self.tree / name).chmod(0o1777)
+        with suppress(FileExistsError):
+            (self.tree / "var/run").symlink_to("../run")
+        for name in COPIED_FILES:
+            with suppress(FileNotFoundError, PermissionError):  # not every host has them
+                shutil.copyfile(ROOT / name, self.tree / name)
+        (self.tree / "etc/hostname").write_text(f"{node_name}\n")
+        (self.tree / "etc/hosts").write_text(f"127.0.0.1 localhost {node_name}\n")
+        (self.tree / "etc/passwd").write_text("root:x:0:0:root:/root:/bin/sh\n")
+        (self.tree / "etc/group").write_text("root:x:0:\n")
+
+    def _create_mount_point(self, mount: NodeMount) -> None:
+        """A container could not create it below a read-only volume. Directories of the host are left alone."""
+        parent = self.locate(mount.node_path.parent).host_path
+        point = parent / mount.node_path.name
+        if not parent.is_relative_to(self.kubelet) or os.path.lexists(point):
+            return
+        parent.mkdir(parents=True, exist_ok=True)
+        if mount.node_path.is_relative_to(SECCOMP_PROFILES):  # the runtime reads these on the host
+            point.symlink_to(mount.host_path)
+        elif mount.host_path.is_dir():
+            point.mkdir()
+        else:
+            point.touch()

@@ -1,0 +1,75 @@
+"""Plans the listeners of a cluster in which every node has its own network (``ctl up --node-networks``). Pure.
+
+Such a cluster has no ports on the host's addresses, except those that the user has published. So two clusters can use
+the same node ports. Each node's runtime forwards its node ports to the address of its bridge, where the proxy listens.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from ipaddress import ip_network
+
+from knarr.control.api import meta
+from knarr.network.published_ports import PublishedPort
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.proxy.planning.balancer import Backend, Policy
+from knarr.proxy.planning.multinode import LocalNode
+from knarr.proxy.planning.services import ANY_IPV4, Listener
+
+NODE_PORTS = range(30000, 32768)
+OWNER = "published"
+"""The key of the published ports in the data plane. That of a Service has a slash."""
+
+
+@dataclass(frozen=True)
+class NodeNetworks:
+    """``published``: the host's ports, each with the address of the node to which it leads."""
+
+    published: Sequence[tuple[str, PublishedPort]] = ()
+
+    def addresses_for(self, protocol: str, node_port: int, sites: Iterable[LocalNode]) -> list[str]:
+        """Where to listen for a node port. A port that is published on all addresses has those of the bridges, too."""
+        wildcard = PublishedPort(ANY_IPV4, node_port, node_port, protocol)
+        if any(port == wildcard for _, port in self.published):
+            return []
+        return [str(ip_network(site.pods)[1]) for site in sites if site.pods and _has_address(site)]
+
+    def confine(self, listeners: Iterable[Listener], sites: Sequence[LocalNode]) -> Iterator[Listener]:
+        """Move the node ports among ``listeners`` from all addresses of the host to those of the bridges."""
+        for listener in listeners:
+            if listener.address != ANY_IPV4:
+                yield listener
+            elif not listener.from_outside:
+                for address in self.addresses_for(listener.protocol, listener.port, sites):
+                    yield replace(listener, address=address)
+
+    def plan_published(self, services: Sequence[Service], ingress_key: str) -> list[Listener]:
+        """The listeners of the published ports. ``ingress_key`` is that of the built-in Ingresses' Service."""
+        listeners = []
+        for node, port in self.published:
+            backends = tuple(_backends(node, port, services, ingress_key))
+            endpoint = port.protocol, port.address, port.host_port
+            listeners.append(Listener("", OWNER, "", *endpoint, "ExternalIP", backends, Policy.IN_ORDER))
+        return listeners
+
+
+def _has_address(site: LocalNode) -> bool:
+    """Whether the node has an address in its pod CIDR. A hollow node has a CIDR, but no bridge."""
+    return site.address == str(ip_network(site.pods)[-2])
+
+
+def _backends(node: str, port: PublishedPort, services: Sequence[Service], ingress_key: str) -> Iterator[Backend]:
+    """A node port leads to its Service. Any other leads to the node's pods, or else to the built-in Ingresses.
+
+    A node port does not lead to the node: while no Service has it, a connection would reach whichever program
+    listens on all addresses of the host, which may be this listener.
+    """
+    is_node_port = port.node_port in NODE_PORTS
+    if not is_node_port:
+        yield Backend(node, port.node_port)
+    for service in services:
+        for candidate in service.spec.ports:
+            if (candidate.protocol or "TCP") != port.protocol:
+                continue
+            is_ingress = candidate.port == port.node_port and meta.key(service) == ingress_key
+            if is_ingress or (is_node_port and candidate.nodePort == port.node_port):
+                yield Backend(service.spec.clusterIP, candidate.port)

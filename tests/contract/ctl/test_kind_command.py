@@ -1,0 +1,128 @@
+"""``ctl kind`` beside kind itself, whose docker is a script without containers."""
+
+import os
+import random
+import shutil
+import subprocess
+import sys
+
+import pytest
+import yaml
+
+from knarr.ctl.admin.kind import config
+from knarr.ctl.lib.errors import CtlError
+
+pytestmark = pytest.mark.needs("kind")
+
+DOCKER = """#!/bin/sh
+case "$1" in
+    -v) echo Docker version 28.0.0 ;;
+    info) echo '{"CgroupVersion": "2", "MemoryLimit": true, "PidsLimit": true, "CPUShares": true}' ;;
+    ps | inspect) ;;
+    *) exit 1 ;;
+esac
+"""
+PORTS = [80, 8080, 8080, 0, -1, 443, 30080], [-2, 65536, "80", "http", [80], True]
+VALUES = {
+    "name": (["a", "a.b-1", 12, None], ["A", "a_b", "a b", ["a"]]),
+    "role": (["control-plane", "control-plane", "worker", None], ["master", "Worker"]),
+    "image": (["kindest/node:v1.34.0", "own", None], [{}]),
+    "labels": ([{"a": "b"}, {"a": 1}, {"a": True}, {}, None], [["a"], "a=b", {"a": ["b"]}]),
+    "hostPort": PORTS,
+    "containerPort": PORTS,
+    "apiServerPort": PORTS,
+    "listenAddress": (["0.0.0.0", "127.0.0.1", "::", "::1"], [["127.0.0.1"]]),
+    "protocol": (["TCP", "udp", "SCTP"], ["HTTP", "icmp"]),
+    "hostPath": (["./a", "/a"], [["a"]]),
+    "containerPath": (["/a"], [{"a": "b"}]),
+    "readOnly": ([True, False, "yes", "off"], ["true", 1, "maybe"]),
+    "propagation": (["None", "HostToContainer", "Bidirectional"], ["none", "shared"]),
+    "ipFamily": (["ipv4", "ipv4", "dual", "ipv6"], ["IPv4", "both"]),
+    "podSubnet": (
+        ["10.1.0.0/16", "10.1.2.3/16", "10.1.0.0/16,fd00::/56", "fd00::/56"],
+        ["10.1.0.0", "a", "10.1.0.0/33"],
+    ),
+    "serviceSubnet": (["10.2.0.0/24"], ["10.2.0.0/24,10.3.0.0/24", "10.2.0.0/255.255.0.0"]),
+    "kubeProxyMode": (["iptables", "ipvs", "nftables", "none"], ["userspace"]),
+    "disableDefaultCNI": ([True, False], ["no thanks", 0]),
+    "dnsSearch": ([[], ["example.com"]], ["example.com"]),
+    "featureGates": ([{"A": True}, {"A": False}], [{"A": "true"}, ["A"]]),
+    "runtimeConfig": ([{"api/alpha": "false"}, {"api/all": True}], ["api/all"]),
+    "kubeadmConfigPatches": ([["kind: InitConfiguration"], []], [[{"kind": "InitConfiguration"}], "text"]),
+}
+SHAPES = {
+    "config": ["name", "nodes", "networking", "featureGates", "runtimeConfig", "kubeadmConfigPatches"],
+    "nodes": ["role", "image", "labels", "extraMounts", "extraPortMappings"],
+    "extraMounts": ["hostPath", "containerPath", "readOnly", "propagation"],
+    "extraPortMappings": ["hostPort", "containerPort", "listenAddress", "protocol"],
+    "networking": ["ipFamily", "apiServerPort", "podSubnet", "serviceSubnet", "kubeProxyMode", "disableDefaultCNI"],
+}
+
+
+def generate(rng, shape):
+    result = {}
+    for key in SHAPES[shape] + (["dnsSearch"] if shape == "networking" else []):
+        if rng.random() < 0.4:
+            continue
+        if key in VALUES:
+            result[key] = rng.choice(VALUES[key][rng.random() < 0.04])
+        elif key == "networking":
+            result[key] = generate(rng, key)
+        else:
+            result[key] = [generate(rng, key) for _ in range(rng.randrange(4))]
+    if rng.random() < 0.01:
+        result[rng.choice(["Name", "readonly", "ports"])] = "a"
+    return result
+
+
+@pytest.fixture
+def environment(tmp_path):
+    (tmp_path / "docker").write_text(DOCKER)
+    (tmp_path / "docker").chmod(0o755)
+    return {"PATH": f"{tmp_path}:{os.defpath}", "HOME": str(tmp_path), "KNARR_CLUSTERS_DIR": str(tmp_path / "clusters")}
+
+
+def run(program, words, environment, text=""):
+    return subprocess.run([*program, *words], input=text, env=environment, capture_output=True, text=True, check=False)
+
+
+def test_the_same_configurations_are_valid(environment):
+    rng = random.Random(int(os.environ.get("KNARR_TEST_SEED", "1")))
+    verdicts = []
+    for _ in range(int(os.environ.get("KNARR_TEST_CONFIGS", "60"))):
+        text = yaml.safe_dump({"kind": "Cluster", "apiVersion": config.API_VERSION, **generate(rng, "config")})
+        reference = run([shutil.which("kind")], ["create", "cluster", "--config=-"], environment, text).stderr
+        try:
+            config.complete(config.parse(text), "", "")
+            error = ""
+        except CtlError as err:
+            error = str(err)
+        assert (not error) == ("Creating cluster" in reference), f"{text}\nkind: {reference}\nknarr: {error}"
+        verdicts.append(not error)
+    assert 0.2 < sum(verdicts) / len(verdicts) < 0.8
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "get clusters",
+        "get nodes -n other",
+        "get nodes -A",
+        "delete cluster --name=other",
+        "-q delete cluster",
+        "delete -v 0 clusters a b",
+        "delete clusters --all",
+        "delete clusters",
+        "export logs",
+        "load docker-image",
+        "load image-archive docker",
+        "load image-archive",
+        "create cluster --name A",
+        "get kubeconfig -q",
+    ],
+)
+def test_without_clusters_the_output_and_the_exit_code_are_the_same(environment, line, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    reference = run([shutil.which("kind")], line.split(), environment)
+    own = run([sys.executable, "-m", "knarr.ctl", "kind"], line.split(), environment)
+    assert (own.returncode, own.stdout, own.stderr) == (reference.returncode, reference.stdout, reference.stderr)

@@ -1,0 +1,243 @@
+"""Scripts that were written for kind, with and without root. Each host has its own network and mount namespaces."""
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from support.rootless_host import ADDRESS, Computer
+from support.waiting import until
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.timeout(600),
+    pytest.mark.random_order(disabled=True),
+    pytest.mark.needs("newuidmap", "docker", "busybox", "curl"),
+]
+
+CONFIG = """\
+kind: Cluster
+apiVersion: kind.x-k8s.io/v1alpha4
+networking: {podSubnet: 10.32.0.0/20, serviceSubnet: 10.40.7.0/24, apiServerPort: 16443}
+nodes:
+- role: control-plane
+  kubeadmConfigPatches:
+  - |
+    kind: InitConfiguration
+    nodeRegistration: {kubeletExtraArgs: {node-labels: "ingress-ready=true", max-pods: "33"}}
+  extraPortMappings:
+  - {containerPort: 80, hostPort: 8080}
+  - {containerPort: 30080, hostPort: 30080, listenAddress: 127.0.0.1}
+- role: worker
+  labels: {tier: 1}
+  extraMounts:
+  - {hostPath: ./my data, containerPath: /mnt/given, readOnly: true}
+  - {hostPath: ./results, containerPath: /mnt/results}
+"""
+SECOND = """\
+kind: Cluster
+apiVersion: kind.x-k8s.io/v1alpha4
+name: a-second-cluster-with-a-long-name
+nodes: [{role: control-plane, extraPortMappings: [{containerPort: 30080, hostPort: 8081}]}]
+"""
+SECOND_NAME = "a-second-cluster-with-a-long-name"
+
+
+class Host(Computer):
+    """A host whose shell has evaluated ``ctl env --kind --docker``."""
+
+    def __init__(self, is_root):
+        super().__init__()
+        self.is_root, self._variables = is_root, ""
+
+    @property
+    def as_user(self):
+        words = [word for word in super().as_user if not (self.is_root and word.startswith(("setpriv", "--")))]
+        return [*words, f"KNARR_STATE_DIR={self.home}/state", f"KNARR_CLUSTERS_DIR={self.home}/clusters"]
+
+    def shell(self, script, **options):
+        self._variables = self._variables or self.ctl("env", "--kind", "--docker")
+        return self.run("sh", "-ec", f"cd\n{self._variables}{script}", **options)
+
+    def sh(self, script, **options):
+        return self.shell(script, **options).stdout.strip()
+
+    def create_pod(self, name, node, script, *, paths=(), ports=(), cluster="kind"):
+        """``paths`` are host paths, or pairs of one and a sub-path. They are mounted at /0, /1 and so on."""
+        pairs = [path if isinstance(path, tuple) else (path, "") for path in paths]
+        mounts = [{"name": f"v{n}", "mountPath": f"/{n}", "subPath": part} for n, (_, part) in enumerate(pairs)]
+        container = {"name": "c", "image": "box:1", "command": ["busybox", "sh", "-ec", script]}
+        spec = {
+            "nodeName": f"{cluster}-{node}",
+            "restartPolicy": "Never",
+            "terminationGracePeriodSeconds": 0,
+            "volumes": [{"name": f"v{n}", "hostPath": {"path": path}} for n, (path, _) in enumerate(pairs)],
+            "containers": [{**container, "volumeMounts": mounts, "ports": list(ports)}],
+        }
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}}, "spec": spec}
+        self.sh(f"kubectl --context kind-{cluster} create -f -", input=json.dumps(pod))
+
+    def output_of(self, name, node, script, paths):
+        self.create_pod(name, node, script, paths=paths)
+        exited = "--for=jsonpath={.status.containerStatuses[0].state.terminated}"
+        return self.sh(f"kubectl wait pod/{name} {exited} --timeout=120s >/dev/null; kubectl logs {name}")
+
+    def serve(self, name, node, **options):
+        script = f"echo {name} >/index.html; exec busybox httpd -f -p 8000 -h /"
+        self.create_pod(name, node, script, **options)
+
+    def expose(self, name, cluster="kind"):
+        flags = f"--context kind-{cluster} --tcp=80:8000 --node-port=30080"
+        self.sh(f"kubectl create service nodeport {name} {flags}")
+
+    def get(self, address):
+        return self.run("curl", "-s", "--max-time", "5", address, check=False).stdout.strip()
+
+    def wait_for_response(self, address, expected):
+        until(lambda: self.get(address) == expected, timeout_s=120)
+
+
+@pytest.fixture(scope="module", params=["root", "rootless"])
+def host(request):
+    with Host(request.param == "root") as host:
+        try:
+            host.sh("ctl image from-host busybox --tag box:1; mkdir 'my data'; echo given >'my data/file'")
+            host.created = host.shell("kind create cluster --wait 5m --config=-", input=CONFIG)
+            host.sh("kind load docker-image box:1")
+            yield host
+        finally:
+            host.sh("kind delete clusters --all; ctl down --purge")
+        assert not list((host.home / "clusters").iterdir())
+
+
+def test_names_labels_taints_and_ranges_are_those_of_the_configuration(host):
+    assert host.created.stdout == ""
+    assert "Control plane: knarr's own" in host.created.stderr
+    assert "WARNING" not in host.created.stderr
+    listed = host.sh("kind get clusters; kind get nodes; kubectl config current-context")
+    assert listed.split() == ["kind", "kind-control-plane", "kind-worker", "kind-kind"]
+    plane, worker = json.loads(host.sh("kubectl get nodes -o json"))["items"]
+    assert plane["metadata"]["labels"]["ingress-ready"] == "true"
+    assert plane["spec"]["taints"] == [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]
+    assert plane["status"]["capacity"]["pods"] == "33"
+    assert worker["metadata"]["labels"]["tier"] == "1"
+    assert (plane["spec"]["podCIDR"], worker["spec"]["podCIDR"]) == ("10.32.0.0/24", "10.32.1.0/24")
+    assert "server: https://127.0.0.1:16443" in host.sh("kind get kubeconfig")
+    assert host.sh("ctl --cluster kind get service kubernetes -o jsonpath={.spec.clusterIP}") == "10.40.7.1"
+    assert host.sh("ctl clusters").splitlines()[-1].split()[:3] == ["kind", "Running", "2"]
+    assert "already present on all nodes" in host.shell("kind load docker-image docker.io/library/box:1").stderr
+    again = host.shell("kind create cluster", check=False)
+    assert (again.returncode, again.stderr.split(": ")[:2]) == (1, ["ERROR", "failed to create cluster"])
+
+
+def test_a_host_path_belongs_to_its_node(host):
+    path = f"{host.directory}/of-the-node"
+    script = (
+        f"echo mine >/0/file; busybox ln -s {host.home} /0/home; busybox cat /1/given/file /2;"
+        "echo out >/1/results/file;"
+        "busybox touch /1/given/new 2>&1 || true; busybox ls /3/containers/write_default_c-*.log /4/dev/null -L"
+    )
+    lines = host.output_of(
+        "write", "worker", script, [path, "/mnt", ("/mnt", "given/file"), "/var/log", "/"]
+    ).splitlines()
+    assert lines[:3] == ["given", "given", "touch: /1/given/new: Read-only file system"]
+    assert [line[:14] for line in lines[3:]] == ["/3/containers/", "/4/dev/null"]
+    assert (host.home / "results/file").read_text() == "out\n"
+    assert not Path(path).exists()
+    assert host.output_of("link", "worker", "busybox cat /0/file; busybox ls /1", [path, f"{path}/home"]) == "mine"
+    assert host.output_of("other", "control-plane", "busybox ls /0; echo empty", [path]) == "empty"
+
+
+def test_docker_exec_and_cp_reach_the_files_of_a_node(host):
+    script = """
+        docker exec kind-worker mkdir -p /data/sub
+        echo piped | docker exec -i -w /data kind-worker cp /dev/stdin sub/piped
+        docker cp 'my data/.' kind-worker:/data/sub
+        docker cp kind-worker:/data/sub copied
+        cat copied/file copied/piped
+        docker exec -e WORD=variable kind-worker sh -c 'echo $WORD $(hostname); cat /mnt/given/file'
+        docker exec kind-worker touch /usr/bin/new 2>/dev/null || echo read-only $?
+        docker exec kind-worker crictl images -q | wc -l
+        docker network connect kind registry
+        docker exec other true 2>&1 | grep -c 'No such container'
+    """
+    assert host.sh(script).splitlines() == ["given", "piped", "variable kind-worker", "given", "read-only 1", "1", "1"]
+    assert host.output_of("read", "worker", "busybox cat /0/piped", ["/data/sub"]) == "piped"
+
+
+def test_only_mapped_ports_are_published_and_a_host_port_precedes_the_built_in_ingress(host):
+    host.serve("web", "worker")
+    host.expose("web")
+    host.sh("kubectl create ingress web --rule='/*=web:80'")
+    host.wait_for_response("127.0.0.1:30080", "web")
+    host.wait_for_response(f"{ADDRESS}:8080", "web")
+    host.serve("controller", "control-plane", ports=[{"containerPort": 8000, "hostPort": 80}])
+    host.wait_for_response("127.0.0.1:8080", "controller")
+    ingress_ports = host.sh("kubectl get services -A -o jsonpath='{..nodePort}'").split()
+    assert len(ingress_ports) > 1
+    for port in (80, 20080, *ingress_ports):
+        assert host.get(f"{ADDRESS}:{port}") == "", port
+
+
+def test_logs_are_exported(host):
+    directory = Path(host.sh("kind export logs logs"))
+    (log,) = (host.home / directory / "kind-worker/containers").glob("link_default_c-*.log")
+    assert log.read_text().endswith(" mine\n")
+    assert (host.home / directory / "kind-worker/kubelet.log").exists()
+    assert (host.home / directory / "kind-control-plane/apiserver.log").exists()
+
+
+def test_a_second_cluster_has_the_same_node_port_and_its_deletion_touches_no_other(host):
+    host.sh("kind create cluster --config -", input=SECOND)
+    host.sh(f"docker save box:1 >box.tar; kind load image-archive box.tar -n {SECOND_NAME}")
+    host.serve("second", "control-plane", cluster=SECOND_NAME)
+    host.expose("second", SECOND_NAME)
+    host.wait_for_response("127.0.0.1:8081", "second")
+    assert host.get("127.0.0.1:30080") == "web"
+
+    host.sh(f"for attempt in 1 2; do KIND_CLUSTER_NAME={SECOND_NAME} kind delete cluster; done")
+    assert host.sh("kind get clusters; kubectl config get-contexts -o name").split() == ["kind", "kind-kind"]
+    assert host.shell("kubectl config current-context", check=False).returncode == 1
+    assert host.get("127.0.0.1:30080") == "web"
+    assert host.sh("kind -q export kubeconfig; kubectl get pod web -o name") == "pod/web"
+
+
+def test_a_cluster_that_cannot_start_is_removed(host):
+    failed = host.shell("kind create cluster --config -", input=SECOND.replace("8081", "8080"), check=False)
+    assert failed.returncode == 1
+    assert "8080" in failed.stderr
+    assert [path.name for path in (host.home / "clusters").iterdir()] == ["kind"]
+
+
+@pytest.mark.long
+@pytest.mark.needs("kube-apiserver")
+def test_a_node_image_selects_kubernetes_whose_flags_may_name_files_of_the_node(host):
+    programs = Path(shutil.which("kube-apiserver")).resolve().parent
+    version = (
+        subprocess.check_output([programs / "kube-apiserver", "--version"], text=True).split()[1].partition("-")[0]
+    )
+    patch = {
+        "kind": "ClusterConfiguration",
+        "apiServer": {
+            "extraArgs": {"audit-policy-file": "/policies/all.yaml", "audit-log-path": "/var/log/kubernetes/audit.log"},
+            "extraVolumes": [{"name": "policies", "hostPath": "/etc/audit", "mountPath": "/policies"}],
+        },
+    }
+    node = {
+        "kubeadmConfigPatches": [json.dumps(patch)],
+        "extraMounts": [{"hostPath": ".", "containerPath": "/etc/audit"}],
+    }
+    config = {"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4", "nodes": [node]}
+    script = f"""
+        cache=.cache/knarr/kubernetes/linux-$(dpkg --print-architecture); mkdir -p $cache
+        ln -s {programs} $cache/{version}
+        echo '{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{{level: Metadata}}]}}' >all.yaml
+        kind create cluster --name real --image kindest/node:{version} --config - 2>&1
+        kubectl version
+        docker exec real-control-plane grep -c -m1 '"kind":"Event"' /var/log/kubernetes/audit.log
+    """
+    output = host.sh(script, input=json.dumps(config))
+    assert f"Control plane: Kubernetes {version[1:]}, because of the image" in output
+    assert f"Server Version: {version}" in output
+    assert output.endswith("\n1")
