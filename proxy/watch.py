@@ -42,8 +42,8 @@ from knarr.proxy.localhost import LocalhostPorts
 from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners, plan_node_ports
 from knarr.proxy.planning.node_networks import OWNER as PUBLISHED
 from knarr.proxy.planning.node_networks import NodeNetworks
-from knarr.proxy.planning.services import ANY_IPV4
 from knarr.proxy.planning.services import (
+    ANY_IPV4,
     Listener,
     backends_of,
     count_ready,

@@ -1,6 +1,6 @@
 """Gives the listeners of the HTTP server ports of their own, behind redirects (``proxy/userspace/redirects.py``)."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from knarr.proxy.ingress.plan import INGRESS_SERVICE, LOCALHOST, Plan
 from knarr.proxy.planning.services import ANY_IPV4, Listener
@@ -13,10 +13,18 @@ Key = tuple[str, str, int]
 """The router, the address and the port of a listener."""
 
 
+def _all_addresses(port: int) -> list[str]:
+    return [ANY_IPV4]
+
+
 class Addresses:
     """The claims of the HTTP server's listeners."""
 
-    def __init__(self, redirects: Redirects, report: Report) -> None:
+    def __init__(
+        self, redirects: Redirects, report: Report, node_port_addresses: Callable[[int], list[str]] = _all_addresses
+    ) -> None:
+        """``node_port_addresses`` returns where to listen for a node port."""
+        self._node_port_addresses = node_port_addresses
         self._redirects, self._report = redirects, report
         self._ports: dict[Key, int] = {}  # the port on which the server listens
         self._borrowed: set[Key] = set()
@@ -29,7 +37,11 @@ class Addresses:
 
     def assign(self, plan: Plan, host_addresses: Collection[str]) -> Plan:
         """Return ``plan`` with the ports to listen on. On the host's addresses, other programs have precedence."""
-        listeners = {(entry["router"], entry["address"], entry["port"]): entry for entry in plan.get("listeners", ())}
+        listeners: dict[Key, Plan] = {}
+        for entry in plan.get("listeners", ()):
+            is_node_port = entry["address"] == ANY_IPV4
+            for address in self._node_port_addresses(entry["port"]) if is_node_port else [entry["address"]]:
+                listeners[entry["router"], address, entry["port"]] = {**entry, "address": address}
         for key in self._ports.keys() - listeners.keys():
             self._release(key)
         on_host = {*host_addresses, LOCALHOST}

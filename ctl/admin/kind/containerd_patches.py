@@ -95,7 +95,7 @@ class Registries:
 
 
 def _take_login(auth: dict[str, Any]) -> dict[str, Any]:
-    login = {name: auth.pop(name) for name in ("username", "password") if name in auth}
+    login: dict[str, Any] = {name: auth.pop(name) for name in ("username", "password") if name in auth}
     if encoded := auth.pop("auth", ""):
         login["username"], _, login["password"] = base64.b64decode(encoded).decode().partition(":")
     return login

@@ -1,0 +1,101 @@
+"""Which directory a name may delete, and which ranges and node names a cluster may have."""
+
+from dataclasses import replace
+from ipaddress import IPv4Network
+from itertools import combinations
+
+import pytest
+
+from knarr.ctl.admin.kind.lifecycle import delete
+from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
+from knarr.ctl.local.state import named_clusters, topology
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.ctl.local.state.ranges import NETWORKS, pod_range, service_range
+from knarr.ctl.local.state.settings import Settings, write_settings
+
+PLAIN = Settings("vm", "192.0.2.1")
+
+
+def store(directory, name):
+    directory.mkdir(parents=True)
+    write_settings(Layout(directory), replace(PLAIN, cluster_name=name))
+
+
+@pytest.fixture
+def parent(tmp_path, monkeypatch):
+    monkeypatch.setenv(named_clusters.VARIABLE, str(tmp_path / "state" / "clusters"))
+    return tmp_path / "state" / "clusters"
+
+
+@pytest.mark.parametrize("name", ["unnamed", "moved", "original", "..", "../../state", "", "."])
+def test_a_name_deletes_only_the_cluster_that_was_created_with_it(parent, tmp_path, name):
+    store(parent.parent, "..")
+    store(parent / "unnamed", "")
+    store(parent / "moved", "original")
+    before = sorted(tmp_path.rglob("*"))
+    assert delete(name, str(tmp_path / "kubeconfig")) is None
+    assert named_clusters.find_all() == []
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_long_names_have_short_directories_of_their_own(parent):
+    names = ["operator-test-e2e-1", "operator-test-e2e-2", "short"]
+    for name in names:
+        store(named_clusters.layout_of(name).state_dir, name)
+    assert [cluster.settings.cluster_name for cluster in named_clusters.find_all()] == names
+    assert max(len(path.name) for path in parent.iterdir()) == named_clusters.DIRECTORY_NAME_MAX
+    assert named_clusters.state_dir_of("kind-short") == parent / "short"
+    with pytest.raises(LocalClusterError, match="'ctl clusters' lists them"):
+        named_clusters.state_dir_of("other")
+
+
+def test_no_two_networks_share_an_address():
+    ranges = [IPv4Network(cidr) for network in range(NETWORKS) for cidr in replace(PLAIN, network=network).ranges]
+    assert not any(one.overlaps(other) for one, other in combinations(ranges, 2))
+
+
+def test_all_addresses_follow_the_users_ranges_also_on_a_host_that_joins():
+    settings = replace(PLAIN, pods=pod_range("172.20.6.9/22"), services=service_range("10.0.0.64/26"), nodes=2)
+    assert [(node.pod_cidr, node.ip) for node in nodes(settings)] == [
+        ("172.20.4.0/24", "192.0.2.1"),
+        ("172.20.5.0/24", "172.20.5.254"),
+    ]
+    shared = write_shared(settings, "192.0.2.1:7443")
+    worker = read_shared(PLAIN, shared)
+    assert (worker.cluster_cidr, worker.kubernetes, worker.cluster_dns) == ("172.20.4.0/22", "10.0.0.65", "10.0.0.74")
+    assert '"api"' not in shared["settings.json"]  # an earlier release would join with the default ranges
+
+
+@pytest.mark.parametrize("text", ["10.1.0.0/25", "10.96.0.0/12", "127.0.0.0/16", "fd00::/56", "a"])
+def test_invalid_pod_ranges(text):
+    with pytest.raises(ValueError, match=text):
+        pod_range(text)
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"pods": "10.96.0.0/20"}, "overlaps the Services' range"),
+        ({"pods": "10.1.0.0/24", "nodes": 2}, "too small"),
+        ({"node_specs": "mount=/a:/b"}, "needs --node-files"),
+        ({"node_specs": "1:port=80:80"}, "--node-networks"),
+        ({"node_specs": "1:port=80:80,port=127.0.0.1:80:81", "node_networks": True}, "port 80 twice"),
+        ({"node_specs": "2:name=vm", "nodes": 2}, "two nodes"),
+    ],
+)
+def test_contradictions(changes, words):
+    with pytest.raises(LocalClusterError, match=words):
+        topology.check(replace(PLAIN, **changes))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"pods": "10.1.0.0/16"}, {"services": "10.2.0.0/16"}, {"node_networks": True}, {"node_specs": "2:name=a"}],
+)
+def test_an_existing_cluster_keeps_its_ranges_and_its_nodes(changes):
+    before = replace(PLAIN, nodes=2)
+    topology.check_unchanged(before, replace(before, pods=before.cluster_cidr, nodes=3, node_specs="3:name=a"))
+    with pytest.raises(LocalClusterError, match="only a new cluster"):
+        topology.check_unchanged(before, replace(before, **changes))
