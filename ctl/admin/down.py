@@ -93,8 +93,9 @@ def down(
                     systemd.set_user_unit(layout, is_active=False)
         else:
             unfinished.settle(layout.state_dir, operation)
-        for warning in cluster_kubeconfig.release_context(layout, is_purged=purge):
-            cli.echo(f"warning: {warning}", err=True)
+        if purge or not _is_named(layout):  # as with kind, the context of a stopped cluster stays the current one
+            for warning in cluster_kubeconfig.release_context(layout, is_purged=purge):
+                cli.echo(f"warning: {warning}", err=True)
         if purge and layout.state_dir.exists():
             _purge_and_report(layout, lost)
         elif purge and systemd.remove(layout):  # the user has removed the directory by hand
@@ -103,6 +104,10 @@ def down(
             cli.echo(f"nothing is running ({layout.state_dir})")
         else:
             cli.echo(f"down; the state is kept in {layout.state_dir}")
+
+
+def _is_named(layout: Layout) -> bool:
+    return layout.settings.exists() and bool(read_settings(layout).cluster_name)
 
 
 def _purge_and_report(layout: Layout, lost: str) -> None:

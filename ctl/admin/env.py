@@ -68,7 +68,7 @@ def _cluster_variables(layout: Layout) -> dict[str, str]:
         "KNARR_CERT": str(tls.cert),
         "KNARR_KEY": str(tls.key),
         "KNARR_PROTOS": str(Path(protos.__path__[0]).resolve().parent),
-        "KNARR_REGISTRY": settings.address("registry"),
+        "KNARR_REGISTRY": "" if settings.cluster_name and not settings.has_registry else settings.address("registry"),
     }
     if settings.rest:
         variables["KUBECONFIG"] = str(layout.kubeconfig)

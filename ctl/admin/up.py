@@ -376,7 +376,7 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
                 await mark_nodes(client, [node.name for node in all_nodes], settings.node_specs.split())
             if not settings.joined:
                 await members.announce(cluster)
-            if settings.is_founding_host:
+            if settings.has_registry:
                 await _publish_registry(client, cluster, report)
         if settings.kubernetes_dir:
             from knarr.ctl.local.upstream import bootstrap

@@ -53,6 +53,8 @@ COMMANDS: dict[str, str] = {
     **dict.fromkeys(
         ("up -d", "up --detach"), "the cluster always runs in the background; did you mean ctl compose up?"
     ),
+    "kind build": "knarr's nodes have no image: 'ctl up --kubernetes DIRECTORY' runs a control plane that you built",
+    "kind completion": "'ctl completion' completes 'ctl kind'",
     "up --build": "did you mean 'ctl compose up --build', or 'ctl dev'?",
     **dict.fromkeys(("up --driver", "up --cpus", "up --memory", "up --disk-size"), f"{_NO_VM}: omit it"),
     **dict.fromkeys(("up --name", "up --profile", "up -p"), _NAMED),

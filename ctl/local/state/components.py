@@ -70,7 +70,7 @@ def components(cluster: LocalCluster) -> list[Component]:
         return [*_runtimes(cluster), *proxies, *agents]
     return [
         *_runtimes(cluster),
-        *([registry(cluster)] if settings.is_founding_host else []),
+        *([registry(cluster)] if settings.has_registry else []),
         *([] if settings.store else [store(cluster)]),
         *control_plane(cluster),
         *([proxy(cluster)] if settings.has_node else []),

@@ -344,6 +344,11 @@ class Settings:
         return not self.joined and "," not in self.members
 
     @property
+    def has_registry(self) -> bool:
+        """Whether this host runs the local registry. Scripts for kind start and announce their own."""
+        return self.is_founding_host and (not self.cluster_name or bool(self.mirror))
+
+    @property
     def has_members(self) -> bool:
         """Whether this host has one of several members of the store."""
         return bool(self.members) and not self.store
