@@ -26,6 +26,7 @@ from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import named_clusters, reservations, topology
+from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 from knarr.ctl.local.state.lock import claim
@@ -37,6 +38,7 @@ from knarr.linux.host_access import LOWEST_PORT
 from knarr.linux.privileges import NO_CONTAINERS
 from knarr.storage.files import make_directory, replace_file
 
+KUBERNETES_VARIABLE = "KNARR_KIND_KUBERNETES"
 PREFERRED_OFFSET = 12_000
 """Near this offset, no port of a cluster is one that users' own servers commonly have."""
 
@@ -86,14 +88,14 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
 
 
 def _inspect_host(layout: Layout) -> Host:
-    taken = topology.host_networks()
-    if os.geteuid() != 0:  # each cluster has its own network
-        return Host(Path.cwd(), _free_port, docker_cli.published_address, taken, int(LOWEST_PORT.read_text()))
-    for directory in {DEFAULT_STATE_DIR, *reservations.reserving_clusters()} - {layout.state_dir}:
+    is_root, taken = os.geteuid() == 0, topology.host_networks()
+    lowest_port = 0 if is_root else int(LOWEST_PORT.read_text())
+    others = {DEFAULT_STATE_DIR, *reservations.reserving_clusters()} - {layout.state_dir}
+    for directory in others if is_root else ():  # without root, each cluster has a network of its own
         with suppress(OSError, CtlError):
             other = read_settings(Layout(directory))
             taken |= dict.fromkeys(map(IPv4Network, other.ranges), f"the cluster in {directory}")
-    return Host(Path.cwd(), _free_port, docker_cli.published_address, taken)
+    return Host(Path.cwd(), _free_port, docker_cli.published_address, own_address, taken, lowest_port)
 
 
 def _free_port() -> int:
@@ -104,16 +106,19 @@ def _free_port() -> int:
 
 def _choose_control_plane(plan: Plan, output: Output) -> list[str]:
     """Report the control plane, and return its flags. A download needs the host's network, so it happens here."""
-    if not plan.kubernetes_key:
+    chosen = os.environ.get(KUBERNETES_VARIABLE, "")
+    reason = f"${KUBERNETES_VARIABLE}" if chosen else plan.kubernetes_key
+    if not reason:
         output.info(" • Control plane: knarr's own (a node image with a version selects that of Kubernetes)")
         return []
     from knarr.ctl.local.upstream.download import default_version, resolve_binaries
 
     try:
-        directory, version = resolve_binaries(plan.version or default_version())
+        directory, version = resolve_binaries(chosen or plan.version or default_version())
     except CtlError as err:
-        raise CtlError(f"{plan.kubernetes_key} needs Kubernetes' own control plane: {err}") from err
-    output.info(f" • Control plane: Kubernetes {version}, because of {plan.kubernetes_key}")
+        remedy = f"{KUBERNETES_VARIABLE} takes the values of --kubernetes, and overrides the node image."
+        raise CtlError(f"{reason} needs Kubernetes' own control plane: {err}\n{remedy}") from err
+    output.info(f" • Control plane: Kubernetes {version}, because of {reason}")
     return [f"--kubernetes={directory}"]
 
 

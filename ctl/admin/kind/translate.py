@@ -46,11 +46,16 @@ UNREAD_PATHS = {
 
 @dataclass(frozen=True)
 class Host:
-    """What a translation needs to know. ``taken``: the address ranges in use, each with its owner."""
+    """What a translation needs to know about the host.
+
+    ``check_address`` raises ValueError for an address of another host. ``taken`` has the address ranges in use, each
+    with its owner.
+    """
 
     directory: Path
     free_port: Callable[[], int]
     find_container: Callable[[str, int], str]
+    check_address: Callable[[str], str]
     taken: Mapping[IPv4Network, str] = field(default_factory=dict)
     lowest_port: int = 0
 
@@ -216,6 +221,8 @@ class _Translation:
         port = PublishedPort(address, host_port, mapping.containerPort, protocol)
         if any(map(port.conflicts_with, self._plan.ports)):
             raise CtlError(f"{key}: another node has the host port {host_port}")
+        with _in_key(f"{key}.listenAddress"):
+            self._host.check_address(address)
         self._plan.ports.append(port)
         self._add_spec(key, number, f"port={port}")
         if (shifted := shift_port(host_port, self._host.lowest_port)) != host_port:
@@ -301,7 +308,8 @@ class _Translation:
             return
         if address.version == 6 or address.is_loopback:
             raise CtlError(f"{key}: use 127.0.0.1, 0.0.0.0, or an IPv4 address of a network interface")
-        self._plan.flags.append(f"--node-ip={address}")
+        with _in_key(key):
+            self._plan.flags.append(f"--node-ip={self._host.check_address(text)}")
 
     def _control_plane(self, files: NodeFiles) -> None:
         config, flags = self._config, self._plan.flags

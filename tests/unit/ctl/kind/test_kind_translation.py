@@ -14,6 +14,7 @@ from knarr.ctl.admin.kind.contexts import foreign_server
 from knarr.ctl.admin.kind.docker_wrapper import parse_exec
 from knarr.ctl.admin.kind.translate import Host, translate, version_of
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.layout import Layout
 
 LAYOUT = Layout(Path("/state"))
@@ -24,7 +25,9 @@ TAKEN = {IPv4Network("192.168.1.0/24"): "wlan0", IPv4Network("10.244.0.0/16"): "
 def plan_of(text, image="", lowest_port=0):
     requested = config.parse(json.dumps({"kind": "Cluster", "apiVersion": config.API_VERSION, **yaml.safe_load(text)}))
     config.complete(requested, "", image)
-    host = Host(Path("/project"), lambda: 40000, lambda *port: CONTAINERS.get(port, ""), TAKEN, lowest_port)
+    host = Host(
+        Path("/project"), lambda: 40000, lambda *port: CONTAINERS.get(port, ""), own_address, TAKEN, lowest_port
+    )
     return translate(requested, LAYOUT, host)
 
 
@@ -186,6 +189,11 @@ def test_what_is_not_honored_is_a_warning_with_its_key(text, words):
         ("{networking: {apiServerAddress: 127.0.0.2}}", "networking.apiServerAddress"),
         ("{nodes: [{labels: {a: 'b,mount=/:/host'}}]}", r"nodes\[0\].labels"),
         ("{nodes: [{extraMounts: [{hostPath: a, containerPath: b}]}]}", r"nodes\[0\].extraMounts\[0\]"),
+        (
+            "{networking: {apiServerAddress: 203.0.113.9}}",
+            "networking.apiServerAddress: .* not an address of this host",
+        ),
+        (ports({"containerPort": 80, "listenAddress": "203.0.113.9"}), "listenAddress: .* not an address of this host"),
         ("{name: a.}", "name: "),
         (patched("{kind: KubeletConfiguration, containerLogMaxFiles: many}"), "containerLogMaxFiles"),
         (patched("kind: [a"), r"kubeadmConfigPatches\[0\] is not valid YAML"),
