@@ -188,7 +188,7 @@ def _check_cluster(cluster: LocalCluster) -> None:
     """Raise CtlError if the cluster cannot be read, or would not start again. Raises OSError."""
     layout, settings = cluster.layout, cluster.settings
     resolve_settings(layout)
-    if settings.kubernetes_dir and _is_up(_running(cluster)):
+    if settings.control_plane.is_upstream_here and _is_up(_running(cluster)):
         try:
             check_directory(Path(settings.kubernetes_dir))
         except CtlError as err:
@@ -307,7 +307,7 @@ def restore(
         cli.echo(f"restored {contents.summary}")
     made = metadata.get("made", "an unknown time")
     cli.echo(f"restored the cluster as of {made}: 'ctl up' starts it, with the node {settings.node_name}")
-    if settings.kubernetes_dir:
+    if settings.control_plane.is_upstream_here:
         programs = f"{settings.control_plane.name} from {settings.kubernetes_dir}"
         cli.echo(f"note: it runs {programs}; 'ctl up --kubernetes' selects other programs", err=True)
     if missing := {path: before for path, before in volumes.paths.items() if not path.exists()}:

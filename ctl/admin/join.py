@@ -29,7 +29,6 @@ from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.addresses import interface_of, reachable, source_for
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import SERVING, components
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
@@ -109,7 +108,7 @@ def join(
             "this host can join a cluster that does not run knarr only as a node: omit --control-plane"
         )
     if control_plane:
-        settings.control_plane.require(Feature.REPLICAS)
+        settings.control_plane.require_replicas()
     if runtime := external_runtime.choose_runtime(layout, context.runtime_flag):
         external_runtime.check(runtime)
         settings = replace(settings, runtime=runtime)

@@ -27,7 +27,6 @@ from knarr.ctl.local.membership import controlplane
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import kubelet
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import Node, nodes
@@ -143,7 +142,8 @@ async def _drain_and_delete(context: Context, settings: Settings) -> bool:
 
     A node of this name at another address is kept. It belongs to the host that has replaced this one.
     """
-    is_deleted, may_delete = True, settings.control_plane.offers(Feature.NODE_DEPARTURE)
+    is_deleted = True
+    may_delete = not settings.control_plane.is_upstream  # Kubernetes does not let a node delete itself
     async with context.client() as client:
         for node in nodes(settings):
             with suppress(errors.NotFound):

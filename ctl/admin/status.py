@@ -25,7 +25,6 @@ from knarr.ctl.local.membership import overview
 from knarr.ctl.local.state.addresses import is_local
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, Probe, components
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings, read_settings
 from knarr.installation.aliases import full_name
@@ -65,7 +64,7 @@ def status(context: Context) -> None:
             rows[:0] = [asyncio.run(_etcd_row(cluster))] if settings.store else []
             rows[:0] = [_external_runtime_row(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
-        if settings.kubernetes_dir:
+        if settings.control_plane.is_upstream_here:
             cli.echo(f"\nThe control plane is {settings.control_plane.name} ({settings.kubernetes_dir}).")
         if ("proxy", "Healthy") in [row[:2] for row in rows]:
             for conflict in (*conflicts, *(service_conflicts(settings) or ())):
@@ -87,7 +86,7 @@ async def machines(layout: Layout) -> list[overview.Machine]:
     settings = read_settings(layout)
     cluster = LocalCluster(layout, settings)
     servers = api_servers(cluster)
-    if settings.control_plane.offers(Feature.GRPC):
+    if not settings.control_plane.is_upstream:
         members = await asyncio.gather(*(_member(layout, server) for server in servers))
         working = [server for server, member in zip(servers, members, strict=True) if member and member.leader]
         nodes = await _nodes(cluster, working)

@@ -17,7 +17,6 @@ from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.local.membership.cluster_info import objects
 from knarr.ctl.local.state.cluster import LocalCluster
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.settings import Settings, read_settings
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -50,7 +49,7 @@ async def create(
     if settings.joined:
         raise CtlError(f"this host is not a control plane: create the token on the host of {settings.joined}")
     if control_plane:
-        settings.control_plane.require(Feature.REPLICAS)
+        settings.control_plane.require_replicas()
     if not settings.rest:
         raise CtlError("hosts join over the Kubernetes HTTP API, which is disabled: enable it with 'ctl up --rest'")
     if settings.node_ip.startswith("127."):

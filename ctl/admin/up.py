@@ -145,7 +145,10 @@ def up(
         with upgrade_notes.report_after(layout, cli.echo), configure_boot(layout, at_boot):
             if files and find(api := apiserver(cluster), layout):  # it has read the old ones
                 asyncio.run(restart_components(cluster, [api], cli.echo))
-            changed = _start_upstream(cluster) if settings.kubernetes_dir else bring_up(cluster, cli.echo)
+            if settings.control_plane.is_upstream_here:
+                changed = _start_upstream(cluster)
+            else:
+                changed = bring_up(cluster, cli.echo)
         if requested["lan"] is not None and not settings.joined:
             asyncio.run(address_change.publish_lan_range(cluster))
     try:
@@ -195,7 +198,7 @@ def _print_summary(cluster: LocalCluster, duration_s: float) -> None:
         ready = "the API is ready"
         cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
     cli.echo(f"up in {duration_s:.1f} s; {ready}")
-    if cluster.settings.kubernetes_dir:
+    if cluster.settings.control_plane.is_upstream_here:
         cli.echo(f"server {cluster.settings.control_plane.name} ({cluster.settings.kubernetes_dir})")
     cli.echo(f"logs   {cluster.layout.logs}/COMPONENT.log")
     cli.echo(f"config {cluster.layout.config} (ctl finds it automatically)")
@@ -378,13 +381,13 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
                 await members.announce(cluster)
             if settings.has_registry:
                 await _publish_registry(client, cluster, report)
-        if settings.kubernetes_dir:
+        if settings.control_plane.is_upstream_here:
             from knarr.ctl.local.upstream import bootstrap
 
             await bootstrap.finish(cluster, report)
 
     async def start_remaining(started: Sequence[str]) -> None:
-        if settings.kubernetes_dir:
+        if settings.control_plane.is_upstream_here:
             from knarr.ctl.local.upstream import bootstrap
 
             await bootstrap.install(cluster, report)
@@ -410,7 +413,8 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
             report(f"warning: {err}")
     first = [runtime(cluster, node) for node in all_nodes] if several else []
     first += [store(cluster)] if settings.has_members else []  # the API server needs a member that may vote
-    if settings.kubernetes_dir:  # the other components need the roles that are created in between
+    if settings.control_plane.is_upstream_here:
+        # The other components need the roles that are created in between.
         first += [component for component in components(cluster) if component.name in ("store", "apiserver")]
     if first:
         await converge(layout, first, report, start_remaining, supervisor_client.launch_when_ready)

@@ -21,7 +21,7 @@ from knarr.ctl.supervisor import children, logs, policy, probe
 from knarr.ctl.supervisor.address_watcher import AddressWatcher
 from knarr.ctl.supervisor.fork_client import ForkServer
 from knarr.ctl.supervisor.renewer import Renewer
-from knarr.ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
+from knarr.ctl.supervisor.spec import ComponentSpec, Job, describe_exit, exit_reason, read_jobs
 from knarr.ctl.supervisor.state import Child, Request, unknown_status
 from knarr.linux import compat
 
@@ -84,11 +84,8 @@ class Supervisor:
         self.events_at = NEVER
         self.events_argv: list[str] = []
         """The program that records them."""
-        self.backups = ""
-        """The directory of backups."""
-        self.backup_argv: list[str] = []
-        """The program that adds one; none on a host without a store."""
-        self.backup_env: Mapping[str, str] = {}
+        self.backup = Job()
+        """The program that adds a backup; none on a host without a store."""
         self.backup_at = time.monotonic() + BACKUP_CHECK_INTERVAL_S
         self.probe_check_at = NEVER
         """When to check for responses to probes."""
@@ -246,8 +243,9 @@ class Supervisor:
 
     def back_up(self) -> None:
         """Start the program that writes a backup, if the newest one is old enough."""
-        if self.backup_argv and policy.is_backup_due(time.time() - children.newest_mtime(self.backups, ".tar")):
-            self.reap(os.posix_spawn(self.backup_argv[0], self.backup_argv, self.backup_env))
+        job = self.backup
+        if job.argv and policy.is_backup_due(time.time() - children.newest_mtime(job.directory, ".tar")):
+            self.reap(os.posix_spawn(job.argv[0], job.argv, job.env))
 
     # -- components ------------------------------------------------------------------------------------------------
 
@@ -438,15 +436,12 @@ class Supervisor:
 
     def do_keep(self, request: Request, message: dict[str, Any]) -> bool:
         """Keep these components running, and no others."""
-        self.restart, self.log_bytes_max, self.log_files = (
-            message["restart"],
-            message["log_bytes_max"],
-            message["log_files"],
-        )
+        self.restart = message["restart"]
+        self.log_bytes_max, self.log_files = message["log_bytes_max"], message["log_files"]
         self.events_argv = message["news"]
-        self.backups, self.backup_argv, self.backup_env = message.get("backups", ("", [], {}))
-        argv, env = message.get("renewal", ([], {}))
-        self.renewer.configure(argv, env, time.monotonic())
+        jobs = read_jobs(message)
+        self.backup = jobs["backup"]
+        self.renewer.configure(jobs["renewal"].argv, jobs["renewal"].env, time.monotonic())
         parts = {spec["name"]: spec for spec in message["parts"]}
         for name, child in list(self.children.items()):
             child.should_restart = name in parts

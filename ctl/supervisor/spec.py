@@ -1,4 +1,4 @@
-"""The specification of a component that ``ctl up`` sends to the supervisor, and descriptions of process exits. Pure."""
+"""The components and jobs that ``ctl up`` sends to the supervisor, and descriptions of process exits. Pure."""
 
 from __future__ import annotations
 
@@ -34,6 +34,35 @@ class ComponentSpec:
         """Certificate, key and CA for the probe; none for plain text."""
         self.needs: Sequence[str] = fields["needs"]
         self.backoff_max_s: float = fields.get("backoff_max_s", BACKOFF_MAX_S)
+
+
+class Job:
+    """A program that the supervisor runs now and then. Without ``argv`` there is nothing to run."""
+
+    __slots__ = ("argv", "directory", "env")
+
+    def __init__(self, argv: Sequence[str] = (), env: Mapping[str, str] | None = None, directory: str = "") -> None:
+        self.argv, self.env = list(argv), env or {}
+        self.directory = directory
+        """Where it stores its results."""
+
+    def fields(self) -> dict[str, Any]:
+        """The job in a message."""
+        return {"argv": self.argv, "env": self.env, "directory": self.directory}
+
+
+def write_jobs(backup: Job, renewal: Job) -> dict[str, Any]:
+    """The jobs in a request. It also has the lists that a running supervisor of an earlier release expects."""
+    released = {"backups": [backup.directory, backup.argv, backup.env], "renewal": [renewal.argv, renewal.env]}
+    return {"jobs": {"backup": backup.fields(), "renewal": renewal.fields()}, **released}
+
+
+def read_jobs(message: Mapping[str, Any]) -> dict[str, Job]:
+    """The jobs ``backup`` and ``renewal`` of a request, which a ``ctl`` of an earlier release may have sent."""
+    if "jobs" in message:
+        return {name: Job(job["argv"], job["env"], job["directory"]) for name, job in message["jobs"].items()}
+    directory, argv, env = message.get("backups", ("", [], {}))
+    return {"backup": Job(argv, env, directory), "renewal": Job(*message.get("renewal", ()))}
 
 
 INTENTIONAL_EXIT_CODES = (0, -signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT)

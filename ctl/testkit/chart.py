@@ -115,20 +115,28 @@ def _local_images(store: Images, documents: list[Document]) -> list[str]:
     return [name for name in sorted(names) if (image := store.find(name)) and image.is_local]
 
 
-async def main(args: Sequence[str]) -> None:
+async def main(
+    config: str,
+    namespace: str,
+    chart: str,
+    name: str,
+    flags: list[str],
+    has_runtime: bool,
+    is_upstream: bool,
+    timeout_s: float,
+) -> None:
     """Print the result of ``deploy``."""
-    config, namespace, chart, name, has_runtime, is_upstream, timeout, *flags = args
     context = Context(config=config, state_dir=os.environ["KNARR_STATE_DIR"])
     release = charts.with_name(Release(Path(config), namespace, name, flags, str(Path(chart).absolute())))
     preview = charts.preview(release)
     async with context.client(blocking=True) as client:
         for image in _local_images(Images(context), preview.objects) if has_runtime else ():
-            await _apply(client, apply_arguments(image, bool(is_upstream))[1], manager=image[-128:])
-        print(json.dumps(await deploy(client, release, preview, float(timeout))))
+            await _apply(client, apply_arguments(image, is_upstream)[1], manager=image[-128:])
+        print(json.dumps(await deploy(client, release, preview, timeout_s)))
 
 
 if __name__ == "__main__":
     try:
-        run_blocking(main(sys.argv[1:]))
+        run_blocking(main(**json.loads(sys.argv[1])))
     except Exception as error:
         sys.exit(report(error))

@@ -195,19 +195,18 @@ class Namespace:
                     flags.append(f"--values={file}")
                 else:
                     flags.append(f"--values={_join(_base_of([Path(item)], self._cluster.project_dir), item)}")
-            has_containers = "yes" if self._cluster.containers else ""
-            argv = [
-                str(self.kubeconfig),
-                self.namespace,
-                chart,
-                release,
-                has_containers,
-                self._cluster.kubernetes_version,
-                str(self._seconds(timeout)),
-                *flags,
-            ]
+            arguments = {
+                "config": str(self.kubeconfig),
+                "namespace": self.namespace,
+                "chart": chart,
+                "name": release,
+                "flags": flags,
+                "has_runtime": self._cluster.containers,
+                "is_upstream": bool(self._cluster.kubernetes_version),
+                "timeout_s": self._seconds(timeout),
+            }
             result = subprocess.run(
-                [installed.python, "-P", "-m", "knarr.ctl.testkit.chart", *argv],
+                [installed.python, "-P", "-m", "knarr.ctl.testkit.chart", json.dumps(arguments, default=os.fspath)],
                 env=self._environment(),
                 stdin=subprocess.DEVNULL,
                 capture_output=True,

@@ -98,7 +98,7 @@ class _Exchange:
         self._stream: web.StreamResponse | None = None
 
     async def run(self, messages: AsyncIterator[Message]) -> web.StreamResponse:
-        """Call the handler and return its response. Raises Refused."""
+        """Call the handler and return its response. Raises Aborted."""
         first = await anext(messages, None)
         decode, behavior = self._handler.request_deserializer, _behavior(self._handler)
         if self._handler.request_streaming:
@@ -192,7 +192,7 @@ async def _convert_requests(
 async def _messages(body: StreamReader, kind: type[Message], bytes_max: int) -> AsyncIterator[Message]:
     """Parse the messages of a request body. Invalid data after a valid message is ignored, as in etcd.
 
-    Raises Refused if the body begins with invalid data, or for a message larger than ``bytes_max``.
+    Raises Aborted if the body begins with invalid data, or for a message larger than ``bytes_max``.
     """
     has_valid = False
     try:

@@ -62,6 +62,8 @@ def _parse_revision(text: str) -> int:
 
 def _expired_message(oldest: int, first: Mark | None, retention_s: float) -> str:
     since = f" (from {_format_time(first.time_s)})" if first else ""
+    if oldest <= 1:  # nothing was compacted yet
+        return f"the cluster did not exist at that time: the oldest available version is {oldest}{since}"
     retention = times.human_duration(retention_s)
     return f"this version was compacted: the oldest available version is {oldest}{since}; the store keeps {retention}"
 

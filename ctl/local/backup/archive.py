@@ -21,7 +21,6 @@ from typing import Any, get_type_hints
 from knarr.control.api.formats.times import format_seconds
 from knarr.ctl.local.membership.join_bundle import CA_FILES, read_files
 from knarr.ctl.local.state.cluster import LocalCluster
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.options import BACKUPS
 from knarr.ctl.local.state.resolution import check
@@ -136,6 +135,6 @@ def settings_of(metadata: Mapping[str, Any], node_ip: str, port_offset: int) -> 
     """The settings of the restored cluster on this host. Pure. Raises LocalClusterError."""
     settings = Settings(**saved_settings(metadata), node_ip=node_ip, port_offset=port_offset, restored=True)
     # The store needs an address that other hosts reach only if control planes can join.
-    if settings.rest and settings.control_plane.offers(Feature.REPLICAS):
+    if settings.rest and not settings.control_plane.is_upstream:
         settings = replace(settings, members=f"{settings.node_name}=https://{settings.at(node_ip, 'store-peer')}")
     return check(settings)

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from knarr.ctl.local.state.cluster import LocalCluster
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.layout import STORE_CLIENT, Layout
 from knarr.ctl.local.state.settings import PORTS, store_of
 
@@ -20,7 +19,7 @@ def client_of(cluster: LocalCluster, **options: Any) -> "Client":
     from knarr.control.client import Client
 
     settings = cluster.settings
-    if not settings.control_plane.offers(Feature.GRPC):
+    if settings.control_plane.is_upstream:
         from knarr.control.client.http.login import Login
 
         tls = cluster.layout.admin_tls()

@@ -47,7 +47,7 @@ def prepare(cluster: LocalCluster) -> None:
         reserve(settings.bridge, layout.settings)
         write_registries(cluster)
         docker_socket.prepare(cluster)
-        if settings.kubernetes_version:
+        if settings.control_plane.is_upstream and not settings.is_guest:
             write_kubeconfigs(cluster)
         if settings.audit:
             from knarr.control.api.security import (

@@ -23,6 +23,7 @@ from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.supervisor.children import writable_log
 from knarr.ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
+from knarr.ctl.supervisor.spec import Job, write_jobs
 from knarr.linux import compat, procfs
 
 NAME = "supervisor"
@@ -254,7 +255,9 @@ def supervise(cluster: LocalCluster, desired: Sequence[Component]) -> None:
         process = processes.find(component, layout) or processes.Process(0, 0)
         running = {"pid": process.pid, "started_ticks": process.started_ticks}
         parts.append({**part_of(component, layout, environment), "process": running})
-    backup = [sys.executable, "-P", "-m", "knarr.ctl", f"--state-dir={layout.state_dir}", "backup", "create"]
+    backup_argv = [sys.executable, "-P", "-m", "knarr.ctl", f"--state-dir={layout.state_dir}", "backup", "create"]
+    backup = Job([] if settings.joined else backup_argv, environment, str(layout.backups))
+    renewal = Job(systemd.action("renew", layout), environment)
     request = {
         "do": "keep",
         "parts": parts,
@@ -262,8 +265,7 @@ def supervise(cluster: LocalCluster, desired: Sequence[Component]) -> None:
         "log_bytes_max": settings.log_bytes_max,
         "log_files": settings.log_files,
         "news": [sys.executable, "-P", "-m", "knarr.ctl.local.host.restart_events", str(layout.state_dir)],
-        "backups": [str(layout.backups), [] if settings.joined else backup, environment],
-        "renewal": [systemd.action("renew", layout), environment],
+        **write_jobs(backup, renewal),
     }
     if (connection := _connect(layout, TIMEOUT_S)) is None:
         log = layout.log(NAME)
@@ -357,7 +359,7 @@ class _Connection:
 
 
 def _connect(layout: Layout, timeout_s: float = 0.0) -> _Connection | None:
-    """A connection to the supervisor; None when there is none within ``patience_s``."""
+    """A connection to the supervisor; None when there is none within ``timeout_s``."""
     deadline = time.monotonic() + timeout_s
     while True:
         connection = socket.socket(socket.AF_UNIX)

@@ -18,7 +18,6 @@ from knarr.ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import components, store
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import PEER
 from knarr.ctl.local.state.lock import exclusive
@@ -172,7 +171,7 @@ async def _publish(client: Client, cluster: LocalCluster, without: str = "") -> 
 
 
 def _api(cluster: LocalCluster) -> Client:
-    if not cluster.settings.control_plane.offers(Feature.REPLICAS):
+    if cluster.settings.control_plane.is_upstream:
         return client_of(cluster)
     return Client(
         cluster.settings.address("apiserver"), tls=cluster.layout.admin_tls(), more_servers=cluster.layout.servers

@@ -13,7 +13,6 @@ from knarr.control.api.cluster.nodes import UPGRADE_LEASE
 from knarr.control.api.formats import times
 from knarr.ctl.local.host.clients import api_servers
 from knarr.ctl.local.state.cluster import LocalCluster
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.errors import LocalClusterError
 
 if TYPE_CHECKING:
@@ -36,7 +35,7 @@ def upgrade_lock(cluster: LocalCluster, force: bool = False) -> Iterator[None]:
     if not cluster.layout.admin_tls().ca.exists():  # only the node runtime has run here, so there is no cluster yet
         yield
         return
-    if not cluster.settings.control_plane.offers(Feature.REPLICAS):  # there is no quorum to lose
+    if cluster.settings.control_plane.is_upstream:  # there is no quorum to lose
         yield
         return
     lock, stopped = _Lock(cluster), threading.Event()

@@ -23,7 +23,6 @@ from knarr.ctl.local.host.readiness import waiting_for
 from knarr.ctl.local.membership import discovery
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import SERVING, kubelet
-from knarr.ctl.local.state.control_plane import Feature
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import Node, nodes
@@ -52,7 +51,7 @@ def renew_worker(cluster: LocalCluster, timeout_s: float = 0.0) -> None:
         time.sleep(0.2)
     for pair in (tls, layout.tls(SERVING)):
         _finish_rotation(pair)
-    if not _is_valid(_read(tls)) and not cluster.settings.control_plane.offers(Feature.LATE_RENEWAL):
+    if not _is_valid(_read(tls)) and cluster.settings.control_plane.is_upstream:
         raise LocalClusterError(f"the certificate of this node is out of date: to join again, {REJOIN}")
     with waiting_for("a control plane to renew this node's certificate"):
         while not _is_valid(_read(tls)):

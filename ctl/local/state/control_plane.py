@@ -1,30 +1,22 @@
-"""Which control plane a cluster runs, knarr's or Kubernetes' own, and what it offers. Pure.
+"""Which control plane a cluster runs, knarr's or Kubernetes' own. Pure.
 
-``Settings.control_plane`` makes the choice. Commands ask it for a feature; only the code that sets a cluster up needs
-``is_upstream``.
+``Settings.control_plane`` makes the choice, and other code asks its result. Only knarr's control plane has the gRPC
+API, can be replicated, renews expired certificates of nodes, and lets a node delete itself.
 """
 
 from dataclasses import dataclass
-from enum import Enum
 
 from knarr.ctl.local.state.errors import LocalClusterError
 
 
-class Feature(Enum):
-    """What only knarr's control plane offers. The value is the subject of an error message."""
-
-    GRPC = "the gRPC API"
-    REPLICAS = "a cluster with several control planes"
-    LATE_RENEWAL = "renewing a node's certificate after it has expired"
-    NODE_DEPARTURE = "deleting a node at its own request"
-
-
 @dataclass(frozen=True)
 class ControlPlane:
-    """``version`` is that of Kubernetes' programs, such as 1.34.3, if it is known."""
+    """``is_upstream``: it is Kubernetes' own. ``version`` is that of its programs, such as 1.34.3, if it is known."""
 
     is_upstream: bool = False
     version: str = ""
+    directory: str = ""
+    """The directory of Kubernetes' programs, if this host runs them."""
 
     @property
     def name(self) -> str:
@@ -32,15 +24,13 @@ class ControlPlane:
         return f"Kubernetes {self.version}".strip() if self.is_upstream else "knarr"
 
     @property
-    def features(self) -> frozenset[Feature]:
-        """What it offers beyond the Kubernetes API."""
-        return frozenset() if self.is_upstream else frozenset(Feature)
+    def is_upstream_here(self) -> bool:
+        """Whether this host runs Kubernetes' programs, and is not only a node of such a cluster."""
+        return bool(self.directory)
 
-    def offers(self, feature: Feature) -> bool:
-        """Whether it has ``feature``."""
-        return feature in self.features
-
-    def require(self, feature: Feature) -> None:
-        """Raise LocalClusterError unless it has ``feature``."""
-        if not self.offers(feature):
-            raise LocalClusterError(f"{feature.value} needs knarr's API server, but this cluster runs {self.name}")
+    def require_replicas(self) -> None:
+        """Raise LocalClusterError unless the cluster can have several control planes."""
+        if self.is_upstream:
+            raise LocalClusterError(
+                f"a cluster with several control planes needs knarr's API server, but this cluster runs {self.name}"
+            )

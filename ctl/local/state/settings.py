@@ -10,7 +10,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.local.state import ranges as address_ranges
 from knarr.ctl.local.state.addresses import own_address
-from knarr.ctl.local.state.control_plane import ControlPlane, Feature
+from knarr.ctl.local.state.control_plane import ControlPlane
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
 from knarr.ctl.local.state.node_specs import NodeSpec, normalize, spec_of
@@ -289,12 +289,13 @@ class Settings:
     def control_plane(self) -> ControlPlane:
         """The control plane of the cluster. A worker does not learn of upgrades, so it does not know the version."""
         is_upstream = bool(self.kubernetes_version) or self.is_guest
-        return ControlPlane(is_upstream, "" if self.joined else self.kubernetes_version)
+        version = "" if self.joined else self.kubernetes_version
+        return ControlPlane(is_upstream, version, self.kubernetes_dir)
 
     @property
     def grpc_server(self) -> str:
         """The address of the cluster's gRPC API; empty if it has none."""
-        return self.address("apiserver") if self.control_plane.offers(Feature.GRPC) else ""
+        return "" if self.control_plane.is_upstream else self.address("apiserver")
 
     @property
     def api_server(self) -> str:

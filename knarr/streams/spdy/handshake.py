@@ -26,7 +26,7 @@ class UpgradeRefused(Exception):
 async def connect(url: str, protocols: Sequence[str], tls: ssl.SSLContext | None = None) -> AsyncIterator[SpdyLink]:
     """Open a SPDY connection to an ``http:`` URL, or with ``tls`` to an ``https:`` URL, for the duration of the block.
 
-    Raises Refused, OSError.
+    Raises UpgradeRefused, OSError.
     """
     parts = urlsplit(url)
     secure = parts.scheme == "https"

@@ -35,7 +35,7 @@ async def connect(
 ) -> AsyncIterator[WebSocket]:
     """Open a WebSocket to an ``http:`` URL, or with ``tls`` to an ``https:`` URL, for the duration of the block.
 
-    Raises Refused, Broken.
+    Raises UpgradeRefused, ConnectionBroken.
     """
     parts = urlsplit(url)
     secure = parts.scheme == "https"
@@ -63,7 +63,10 @@ async def connect(
 async def _handshake(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str, path: str, protocols: Sequence[str]
 ) -> str:
-    """Do the opening handshake; returns the subprotocol that the server selected. Raises Refused, Broken."""
+    """Do the opening handshake; returns the subprotocol that the server selected.
+
+    Raises UpgradeRefused, ConnectionBroken.
+    """
     import base64
 
     key = base64.b64encode(os.urandom(16)).decode()

@@ -24,18 +24,18 @@ def _load(module: str, name: str) -> type:
 
 
 if TYPE_CHECKING:
-    from knarr.ctl.local.doctor.facts.cluster import Cluster
+    from knarr.ctl.local.doctor.facts.cluster import ClusterFacts
     from knarr.ctl.local.doctor.facts.disk import DiskAndClock
     from knarr.ctl.local.doctor.facts.host_platform import Platform
     from knarr.ctl.local.doctor.facts.limits import Limits
     from knarr.ctl.local.doctor.facts.network import Network
 else:
-    Cluster = _load("cluster", "Cluster")
+    ClusterFacts = _load("cluster", "ClusterFacts")
     DiskAndClock = _load("disk", "DiskAndClock")
     Platform = _load("host_platform", "Platform")
     Limits = _load("limits", "Limits")
     Network = _load("network", "Network")
 
 
-class Facts(Platform, DiskAndClock, Limits, Network, Cluster, Program):
+class Facts(Platform, DiskAndClock, Limits, Network, ClusterFacts, Program):
     """The facts about this host. A fact that cannot be read raises OSError or FactUnavailable."""

@@ -22,7 +22,7 @@ class Certificate(NamedTuple):
     not_after_s: float
 
 
-class Cluster(Program):
+class ClusterFacts(Program):
     """The cluster's components and files."""
 
     @cached_property
@@ -56,7 +56,7 @@ class Cluster(Program):
     @cached_property
     def kubernetes(self) -> tuple[bool, str] | None:
         """The same for the programs of ``--kubernetes``."""
-        if not self.layout.settings.exists() or not self.settings.kubernetes_dir:
+        if not self.layout.settings.exists() or not self.settings.control_plane.is_upstream_here:
             return None
         try:
             directory, version = check_directory(Path(self.settings.kubernetes_dir))

@@ -99,6 +99,11 @@ async def test_a_continue_token_expires_even_if_its_revision_is_retained(
     assert {item.metadata.name for item in rest.items} >= {"b", "c"}
 
 
+async def test_a_time_before_the_creation_of_the_cluster_does_not_blame_a_compaction(client: Client) -> None:
+    with pytest.raises(errors.Expired, match="the cluster did not exist at that time"):
+        await client.moment(pb.MomentRequest(seconds_ago=3600))
+
+
 @pytest.mark.parametrize("store_kind", ["raftstore"])
 async def test_a_compacted_version_is_reported_with_the_oldest_available_one(store: Any, client: Client) -> None:
     first = int((await client.create(config(a="1"))).metadata.resourceVersion)

@@ -22,7 +22,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings, read_settings
 from knarr.ctl.supervisor import children
 from knarr.ctl.supervisor.loop import Child, Supervisor
-from knarr.ctl.supervisor.spec import ComponentSpec
+from knarr.ctl.supervisor.spec import ComponentSpec, Job, read_jobs, write_jobs
 from knarr.linux import compat
 
 
@@ -92,9 +92,18 @@ def test_components_restart_even_if_logs_and_pid_files_cannot_be_written(layout:
     assert until(lambda: processes.find(one, layout), "it runs").alive()
 
 
+def test_jobs_are_also_exchanged_in_the_lists_of_earlier_releases() -> None:
+    jobs = {"backup": Job(["backup"], {"A": "1"}, "/backups"), "renewal": Job(["renew"], {"B": "2"})}
+    released = {"backups": ["/backups", ["backup"], {"A": "1"}], "renewal": [["renew"], {"B": "2"}]}
+    message = write_jobs(**jobs)
+    assert released.items() <= message.items()
+    for received in ({"jobs": message["jobs"]}, released):
+        assert {name: job.fields() for name, job in read_jobs(received).items()} == message["jobs"]
+
+
 def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -> None:
     supervisor, newest = Supervisor(str(tmp_path), os.devnull), tmp_path / "a.tar"
-    supervisor.backups, supervisor.backup_argv = str(tmp_path), ["/bin/touch", str(newest)]
+    supervisor.backup = Job(["/bin/touch", str(newest)], directory=str(tmp_path))
 
     def has_started() -> bool:
         supervisor.backup_at = 0.0
