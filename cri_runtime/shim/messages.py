@@ -29,6 +29,7 @@ REQUESTS = {
     "exec": ("exec", "container", "process", "tty"),  # fds: without tty stdin, stdout, stderr. Returns with tty: master
     "signal": ("target", "signal"),  # target: a container or an exec
     "kill": ("container",),
+    "intercept": ("container", "lease"),  # See interception.py. "start" may have a lease too
     "attach": ("container", "stdout", "stderr", "stdin"),  # fds: the requested outputs. Returns stdin, if requested
     "reopen": ("container",),
     "forget": ("container",),
@@ -41,6 +42,7 @@ REQUESTS = {
 
 EVENTS = {
     "exited": ("container", "status"),
+    "changed": ("container", "status"),  # It still runs, but an interception has begun, advanced or ended
     "exec_exited": ("exec", "exit_code"),
 }
 
