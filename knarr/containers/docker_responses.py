@@ -37,6 +37,7 @@ class Endpoint(TypedDict):
     """A container's settings for one network."""
 
     Aliases: list[str] | None
+    IPAddress: str
 
 
 class Networks(TypedDict):

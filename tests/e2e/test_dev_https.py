@@ -112,18 +112,20 @@ def test_projects_of_one_name_get_their_own_urls_on_pods_and_on_the_engine(host:
 
 
 @pytest.mark.long
-def test_the_url_gets_a_port_when_another_program_takes_443(host: Host) -> None:
-    directory = project(host, "busy", "web", 8502)
-    with directory.running("ctl dev --run-on=engine") as output:
-        output.expect(f"https://web.busy.localhost{port_of(host)}\n")
-        if host.is_root:
-            directory.sh("ctl container run -d --name other -p 443:8000 tools python3 -m http.server")
-        else:
-            directory.sh("ctl create service loadbalancer other --tcp=443:8000")
-        url = output.expect("https://web.busy.localhost:21443")[0]
-    assert directory.sh(f"curl -sS --cacert ca.crt {url}") == "busy by https"
-    directory.sh("ctl container rm -f other" if host.is_root else "ctl delete service other")
-    directory.sh("ctl dev --down")
+@pytest.mark.parametrize("place", ["pods", "engine"])
+def test_the_names_move_when_a_project_publishes_443(host: Host, place: str) -> None:
+    first, second = project(host, f"first-{place}", "web", 8502), project(host, f"second-{place}", "tls", 443)
+    with first.running("ctl dev --run-on=engine") as output:
+        output.expect(f"https://web.first-{place}.localhost{port_of(host)}\n")
+    with second.running(f"ctl dev --run-on={place}") as output:
+        second.expect_page(f"http://127.0.0.1{port_of(host) or ':443'}", f"second-{place} by None")
+        output.expect(f"https://tls.second-{place}.localhost:21443")
+    url = f"https://web.first-{place}.localhost:21443"
+    assert first.sh("ctl url --https web") == f"{url}\n"
+    assert first.sh(f"curl -sS --cacert ca.crt {url}") == f"first-{place} by https"
+    second.sh("ctl dev --down")
+    first.sh("ctl dev --down")
+    until(lambda: "tls" not in first.sh("ctl get pods"), "the port to be free", TIMEOUT_S)
 
 
 def browse(directory: Directory, url: str) -> str:

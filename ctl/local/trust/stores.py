@@ -154,7 +154,8 @@ def store_at(kind: str, directory: str) -> Store:
 def find_system_stores() -> list[Store]:
     """The store of this distribution, if it has a known one."""
     stores = (SystemStore(Path(directory), command) for directory, command in SYSTEM_LAYOUTS.items())
-    return [store for store in stores if store.directory.is_dir() and _find_program(store.command[0])][:1]
+    found: list[Store] = [store for store in stores if store.directory.is_dir() and _find_program(store.command[0])]
+    return found[:1]
 
 
 def find_browser_stores() -> list[Store]:
@@ -203,4 +204,4 @@ def _run(argv: Sequence[str], check: bool = True, **options: Any) -> str:
     result = subprocess.run(argv, capture_output=True, text=True, errors="replace", check=False, cwd="/", **options)
     if check and result.returncode:
         fail(f"'{shlex.join(argv)}' has failed: {(result.stderr or result.stdout).strip()}")
-    return result.stdout
+    return str(result.stdout)

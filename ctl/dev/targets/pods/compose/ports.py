@@ -22,6 +22,7 @@ from knarr.ctl.dev.project.documents import PROJECT, key_of, template_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOAD_BALANCERS, LOCALHOST, LOCALHOST6
 from knarr.ctl.local.host.port_forwarder.start import forwarded_ports
+from knarr.ctl.local.state.local_https import HTTPS_PORT
 from knarr.ctl.projects.compose import labels
 from knarr.linux.host_access import LOWEST_PORT, shift_port
 from knarr.linux.port_holder import find_holder, servers
@@ -120,6 +121,8 @@ def _find_on_host(context: Context, port: HostPort) -> str:
     # A host port takes precedence over a load balancer, such as the project's own, which keeps its own address.
     forwarded = [item for item in forwarded_ports(report_dir) if not item["problem"]] if report_dir else []
     balanced = {item["machine"] for item in forwarded if item["cluster"].startswith(LOAD_BALANCERS)}
+    # The proxy only borrows the port of the HTTPS names.
+    balanced |= {item["machine"] for item in forwarded if item["cluster"] == f"{LOCALHOST}:{HTTPS_PORT}"}
     protocol = PROTOCOLS.get(port.protocol, 0)
     if not protocol:
         return ""
