@@ -10,6 +10,7 @@ from knarr.control.apiserver.objects.pods import PODS
 from knarr.control.apiserver.objects.reader import select
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.protos.knarr import insight_pb2 as pb
+from knarr.rpc.tls import default_context
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +56,8 @@ async def _send(registry: Registry, endpoint: str, waiting: asyncio.Queue[tuple[
     from knarr.control.apiserver.diagnostics.trace import trace_pod
     from knarr.control.insight.otlp import PATH, request_of
 
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(POST_S)) as session:
+    connector = aiohttp.TCPConnector(ssl=default_context()) if endpoint.startswith("https:") else None
+    async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(POST_S)) as session:
         while True:
             due, ref = await waiting.get()
             await asyncio.sleep(due - asyncio.get_running_loop().time())
