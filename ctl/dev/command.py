@@ -1,6 +1,7 @@
 """The ``ctl dev`` command: its flags, the order of its steps, and the check that the cluster is the local one."""
 
 import errno
+import shutil
 import signal
 import socket
 from collections.abc import Iterator, Sequence
@@ -10,6 +11,7 @@ from hashlib import sha256
 from os import fsencode
 from os.path import abspath
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from knarr.ctl.client.command import resolve_files
 from knarr.ctl.client.config import NoCluster
@@ -26,6 +28,9 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
 from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
+
+if TYPE_CHECKING:
+    from knarr.ctl.dev.session import Display, Local
 
 
 @cli.command()
@@ -74,6 +79,9 @@ def dev(
     exec_service: str | None = cli.option(
         "--exec", metavar="SERVICE", help="Run the command that follows -- in this service, and exit with its code."
     ),
+    local: str | None = cli.option(
+        "--local", metavar="SERVICE", help="Run the command that follows -- on this host, in this service's place."
+    ),
     reset: str | None = cli.option(
         "--reset", metavar="SERVICE", help="Delete the data of this service after asking, start it again, and exit."
     ),
@@ -106,6 +114,7 @@ def dev(
         ctl dev -f k8s/
         ctl dev -f chart/ --values dev.yaml --set replicaCount=2
         ctl dev --exec web -- python manage.py migrate
+        ctl dev --local api -- uvicorn app:app --reload
         ctl dev --reset db
         ctl dev --down
     """
@@ -120,6 +129,12 @@ def dev(
         refuse_with("--exec", {"--take-over": take_over})
         if not services:
             fail(f"--exec needs a command, such as: ctl dev --exec {exec_service} -- sh")
+    if local is not None:
+        refuse_with("--local", {"--down": down, "--exec": exec_service, "--reset": reset, "--dry-run": dry_run})
+        if not services:
+            fail(f"--local needs a command, such as: ctl dev --local {local} -- python app.py")
+        if not shutil.which(services[0]):
+            fail(f"cannot run {services[0]}: this host has no such program. Check its name, and your PATH")
     if yes and reset is None:
         fail("--yes needs --reset")
     if reset is not None:
@@ -138,7 +153,7 @@ def dev(
         refuse_with("--dry-run", {"--down": down, "--exec": exec_service, "--take-over": take_over})
     if ask and not has_terminal():
         fail("--ask needs a terminal")
-    names = services if exec_service is None else ()
+    names = services if exec_service is None and local is None else ()
     typed = Selection(files, images, profiles, names, values, settings, release, modules)
     interview = Interview(typed, context.namespace, ask, run_on or "")
     if dry_run:
@@ -173,7 +188,11 @@ def dev(
             return _take_down(context, objects, origin, selection, volumes, run_on)
         with _exclusive(context.layout.state_dir, objects.project):
             _settle_ownership(context, objects, origin, take_over, deploys=True)
-            _develop(context, objects, interview, run_on or "", logs if logs or no_logs else None, verbose)
+            from knarr.ctl.dev.session import Display, Local
+
+            display = Display(logs if logs or no_logs else None, verbose)
+            program = None if local is None else Local(local, services)
+            _develop(context, objects, interview, run_on or "", display, program)
     finally:
         run_blocking(client.aclose())
 
@@ -189,14 +208,14 @@ def _prepare(context: Context, interview: Interview) -> None:
 
 
 def _develop(
-    context: Context, objects: Objects, interview: Interview, run_on: str, logs: Sequence[str] | None, verbose: bool
+    context: Context, objects: Objects, interview: Interview, run_on: str, display: "Display", local: "Local | None"
 ) -> None:
     """Some questions come up only with the cluster, such as those of a chart whose dependencies are then fetched."""
-    from knarr.ctl.dev.session import Display, develop
+    from knarr.ctl.dev.session import develop
 
     while True:
         try:
-            return develop(context, objects.client, objects, interview.selection, run_on, Display(logs, verbose))
+            return develop(context, objects.client, objects, interview.selection, run_on, display, local)
         except UnansweredError as err:
             if not interview.answer(err):
                 raise

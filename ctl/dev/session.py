@@ -1,6 +1,7 @@
 """One run of ``ctl dev``: chooses the target, and connects it to the edit loop and the dashboard."""
 
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -13,6 +14,7 @@ from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.client.objects.discovery import KindDiscovery
 from knarr.ctl.dev.display.dashboard import Dashboard
 from knarr.ctl.dev.display.web_status import WebStatus
+from knarr.ctl.dev.local import LocalService
 from knarr.ctl.dev.plan.placement import ENGINE, PODS, Placement, choose_placement
 from knarr.ctl.dev.plan.plan import Request
 from knarr.ctl.dev.project.application import load_compose_project
@@ -39,8 +41,21 @@ class Display(NamedTuple):
     is_verbose: bool
 
 
+class Local(NamedTuple):
+    """The arguments of ``--local``."""
+
+    service: str
+    command: Sequence[str]
+
+
 def develop(
-    context: Context, client: Client, objects: Objects, selection: Selection, run_on: str, display: Display
+    context: Context,
+    client: Client,
+    objects: Objects,
+    selection: Selection,
+    run_on: str,
+    display: Display,
+    local: Local | None = None,
 ) -> None:
     """Run the edit loop until KeyboardInterrupt. Raises CtlError, ApiError."""
     origin, owner = Origin(Path.cwd(), context.current_namespace()), image_owner(objects.project)
@@ -55,6 +70,8 @@ def develop(
     about |= {"runsOn": placement.runs_on, "runsOnReason": placement.reason}
     loop = Loop(context, is_quiet=not display.is_verbose, owner=owner)
     request = Request(selection, origin.directory, placement, release, context.namespace)
+    if local_service := local and LocalService(context, loop, owner, *local):
+        request = replace(request, adapt=local_service.adapt)
     target: Target
     if project and placement.runs_on == ENGINE:
         resources = Resources(connect(context), origin, objects.arguments)
@@ -68,15 +85,26 @@ def develop(
         target = Cluster(context, objects, request, loop)
     loop.extension = target.extension
     loop.on_prune = target.remove_unused_images
-    dashboard = Dashboard(WebStatus(client, objects.project, origin.namespace), about, loop, target)
+    dashboard = Dashboard(WebStatus(client, objects.project, origin.namespace), about, loop, target, not local)
     try:
-        with loop.images.protected(owner), dashboard.attached(display.is_verbose, display.logs):
+        with ExitStack() as stack:
+            stack.enter_context(loop.images.protected(owner))
+            stack.enter_context(dashboard.attached(display.is_verbose, display.logs))
+            if local_service:
+                stack.enter_context(local_service.attached())
+                loop.on_change = partial(_poll_local, local_service, target, dashboard)
             loop.run(target)
     except KeyboardInterrupt:
         if target.is_deployed:
             report_progress(f"\nThe application keeps running. To delete it, run: {_down_command(context)}")
             target.leave(loop.overlays)
         raise
+
+
+def _poll_local(local: LocalService, target: Target, dashboard: Dashboard) -> None:
+    local.poll(target)
+    dashboard.local = local.running
+    dashboard.refresh()
 
 
 def _place(context: Context, client: Client, origin: Origin, project: Project | None, run_on: str) -> Placement:

@@ -2,20 +2,24 @@
 
 import os
 import shutil
+import signal
 import socket
 from collections.abc import Sequence
 from functools import partial
 from pathlib import PurePath
 
+from knarr.cri_runtime.linux.process import prctl
 from knarr.ctl.client.context import Context
 from knarr.ctl.intercept import rules
 from knarr.ctl.intercept.program import Program, User
 from knarr.ctl.intercept.runtimes import Runtimes
 from knarr.ctl.intercept.session import Session
 from knarr.ctl.intercept.workloads import PROTOCOLS, find_workload
+from knarr.ctl.lib.defaults import INTERCEPT_PARENT_VARIABLE
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.linux.constants import PR_SET_PDEATHSIG
 
 
 @cli.command()
@@ -57,12 +61,21 @@ def intercept(
     description = f"{PurePath(command[0]).name} on the host {socket.gethostname()} (ctl intercept, pid {os.getpid()})"
     gets_traffic = partial(rules.gets_traffic, declared=workload.ports, requested=requested)
     runtimes.become_root()
+    _exit_with_parent()
     program = Program(command, user)
     runtimes.set_terms(program.pid, description, rules.forwardable_ports(workload.ports, requested))
     session = Session(workload, runtimes, program)
     replica = session.take_over(timeout_s)
     cli.echo(f"{workload.name} is served by {command[0]} on this host", err=True)
     return session.run(replica, gets_traffic)
+
+
+def _exit_with_parent() -> None:
+    """``ctl dev --local`` may be killed. A change of the user namespace would cancel the request."""
+    if parent := os.environ.pop(INTERCEPT_PARENT_VARIABLE, ""):
+        prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
+        if parent != str(os.getppid()):
+            fail("'ctl dev' has exited")
 
 
 def parse_port(text: str) -> rules.ServicePort:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import NamedTuple
 
+from knarr.containers import interception
 from knarr.linux.port_holder import servers
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of
@@ -43,9 +44,10 @@ async def observe(pod: Pod, runtimes: Sequence[str]) -> Observation:
     pids = [await _find_pid(container_id, runtimes) for container_id in _running_ids(pod)]
     if not any(pids):
         return Observation(has_exited=0 in pids)
-    listeners = servers(socket.IPPROTO_TCP, str(next(filter(None, pids))))
-    ports = {item.port for item in listeners if item.address != "::1" and not item.address.startswith("127.")}
-    return Observation(0 in pids, ports)
+    listeners = [*servers(socket.IPPROTO_TCP, str(next(filter(None, pids))))]
+    if pod.status.reason != interception.REASON:  # 'ctl intercept' also sends traffic to loopback addresses
+        listeners = [item for item in listeners if item.address != "::1" and not item.address.startswith("127.")]
+    return Observation(0 in pids, {item.port for item in listeners})
 
 
 def _running_ids(pod: Pod) -> list[str]:

@@ -11,7 +11,7 @@ from functools import partial
 from knarr.ctl.dev.display.screen import Screen, is_interactive
 from knarr.ctl.dev.display.summary import summary_lines, table
 from knarr.ctl.dev.display.web_status import WebStatus, to_document
-from knarr.ctl.dev.targets.status import ServiceStatus, with_builds
+from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import details_hidden, report_progress, warn
@@ -30,19 +30,23 @@ KEYS = """\
 
 
 class Dashboard:
-    """``project`` describes the project for the web UI."""
+    """``project`` describes the project for the web UI. Unless it ``owns_terminal``, it only prints lines."""
 
-    def __init__(self, web: WebStatus, project: Mapping[str, str], loop: Loop, target: Target) -> None:
+    def __init__(
+        self, web: WebStatus, project: Mapping[str, str], loop: Loop, target: Target, owns_terminal: bool = True
+    ) -> None:
         self._web, self._project, self._loop, self._target, self._logs = web, project, loop, target, target.logs
         self._selected = ""
         self._digit, self._digit_at = "", 0.0
         self._statuses: list[ServiceStatus] = []
-        self._screen = Screen() if is_interactive() else None
+        self._screen = Screen() if owns_terminal and is_interactive() else None
+        self.local = ""
+        """The service that a program of the host serves."""
 
     @contextmanager
     def attached(self, is_verbose: bool, logs: Collection[str] | None) -> Iterator[None]:
         """Follow the loop during the block. ``logs``: the services whose logs are shown at first; None for all."""
-        self._loop.on_change = self._refresh
+        self._loop.on_change = self.refresh
         self._logs.shown, self._logs.is_muted = {*map(object_name, logs or ())}, logs is not None and not logs
         with ExitStack() as stack:
             stack.callback(self._web.delete)
@@ -53,10 +57,14 @@ class Dashboard:
                     stack.enter_context(details_hidden())
             yield
 
-    def _refresh(self) -> None:
+    def refresh(self) -> None:
+        """Show the current state."""
         loop, added = self._loop, self._loop.extension.urls()
         workloads = [replace(item, urls=[*added.get(item.name, ()), *item.urls]) for item in self._target.statuses()]
         self._statuses = with_builds(workloads, loop.builder.builds(), loop.delays())
+        for status in self._statuses:
+            if status.name == self.local and status.state in (State.READY, State.STARTING):
+                status.state = State.LOCAL
         if (names := [status.name for status in workloads]) and not self._selected:
             for name in self._logs.shown - {*map(object_name, names)}:
                 warn(f"--logs: there is no service {name}: the application has {', '.join(names)}")

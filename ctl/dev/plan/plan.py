@@ -4,7 +4,7 @@ A ``Request`` stays the same for a whole run. Each change to a file that defines
 from it. No plan is changed afterwards, so a target recognizes a new one by its identity.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -39,6 +39,8 @@ class Request:
     """The namespace of ``-n``, which all objects must have."""
     project_name: str = ""
     """The name of the Compose project on the engine; empty for the one that its files give it."""
+    adapt: Callable[[Application], Application] = lambda application: application
+    """Changes the selected part of the application, for ``--local``."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +67,7 @@ def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None
     application = load_application(selection, request.directory, sources, release, request.namespace, run_hooks)
     assign_namespaces(application.documents, release.namespace, request.namespace)
     selected = select_services(link_references(application), selection.services)
-    return Plan(selected, application.documents, {*application.project.services})
+    return Plan(request.adapt(selected), application.documents, {*application.project.services})
 
 
 def _plan_for_engine(request: Request, sources: set[Path]) -> Plan:
@@ -77,7 +79,7 @@ def _plan_for_engine(request: Request, sources: set[Path]) -> Plan:
         fail("no service selected: activate a profile with --profile")
     names = [find_service(name, project.services) for name in selection.services]
     application = Application(project.choose(names), documents=[], is_converted=True)
-    return Plan(application, defined_services={*project.services})
+    return Plan(request.adapt(application), defined_services={*project.services})
 
 
 def find_service(name: str, known: Collection[str]) -> str:

@@ -7,6 +7,8 @@ from typing import Any, NamedTuple
 from knarr.control.api.codec import DecodeError, from_json
 from knarr.control.api.serialization.documents import Document
 
+PLACEHOLDER, PLACEHOLDER_PROGRAM = "knarr-placeholder", "/knarr-placeholder"
+"""The first part of the name of an image that ``plan/local.py`` builds for an unbuilt service, and its only file."""
 PROJECT = "knarr.dev/project"
 """The label of the objects that ``ctl dev`` has created, and of the pods that it follows."""
 SKAFFOLD = "knarr.dev/skaffold"

@@ -41,6 +41,8 @@ class State(StrEnum):
     READY = "ready"
     COMPLETED = "completed"
     FAILED = "failed"
+    LOCAL = "local"
+    """Only shown, in place of ``READY`` or ``STARTING``: a program of the host serves it."""
 
 
 @dataclass
@@ -81,7 +83,7 @@ class ServiceStatus:
     @property
     def is_settled(self) -> bool:
         """Whether it needs nothing more."""
-        return self.state in (State.READY, State.COMPLETED)
+        return self.state in (State.READY, State.COMPLETED, State.LOCAL)
 
     def reset(self) -> None:
         """Start over, because its containers are being changed."""

@@ -26,6 +26,9 @@ class Target(loop.Target, Protocol):
     def statuses(self) -> list[ServiceStatus]:
         """The record of each service, without its build. The caller must not change them."""
 
+    def intercept_arguments(self, name: str) -> list[str]:
+        """What names a service for ``ctl intercept``; empty until the current plan has given it containers."""
+
     def restart(self, overlays: loop.Overlays, names: Collection[str]) -> None:
         """Restart these services. Raises NeedsRebuild."""
 

@@ -22,21 +22,26 @@ def full_name(image: str) -> str:
 
 def base_images(service: Service) -> list[str]:
     """The images that a service's Dockerfile names. Empty if it is remote or invalid: the build reports errors."""
+    with suppress(BuildError, OSError):
+        if (stages := plan_of(service)) is not None:
+            return [image for image in stages.images if image not in service["build"].get("additional_contexts", {})]
+    return []
+
+
+def plan_of(service: Service) -> plan.Plan | None:
+    """The stages of a service's Dockerfile; None if it has none, or a remote one. Raises BuildError, OSError."""
     build = service["build"]
     if "program" in build:
-        return []
-    with suppress(BuildError, OSError):
-        if "dockerfile_inline" in build:
-            content = build["dockerfile_inline"].encode()
-        elif (context := Path(build["context"])).is_absolute():
-            content = read_file(find_dockerfile(context, str(context / build.get("dockerfile", "Dockerfile"))))
-        else:
-            return []
-        dockerfile = parser.parse(content)
-        args = {key: value for key, value in build.get("args", {}).items() if value is not None}
-        images = plan.plan_build(read(dockerfile), args, build.get("target", ""), escape=dockerfile.escape).images
-        return [image for image in images if image not in build.get("additional_contexts", {})]
-    return []
+        return None
+    if "dockerfile_inline" in build:
+        content = build["dockerfile_inline"].encode()
+    elif (context := Path(build["context"])).is_absolute():
+        content = read_file(find_dockerfile(context, str(context / build.get("dockerfile", "Dockerfile"))))
+    else:
+        return None
+    dockerfile = parser.parse(content)
+    args = {key: value for key, value in build.get("args", {}).items() if value is not None}
+    return plan.plan_build(read(dockerfile), args, build.get("target", ""), escape=dockerfile.escape)
 
 
 def bases_of(project: Project, name: str) -> dict[str, str]:

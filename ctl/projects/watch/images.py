@@ -96,6 +96,12 @@ class Images:
                     run_blocking(replicate_images(self._endpoint, [endpoint], [name]))
         return image._replace(name=name)
 
+    def last_pinned(self, draft: str) -> str:
+        """The newest name that ``pin`` gave to this draft, also in an earlier run; empty if none. Raises CtlError."""
+        images = _call(self._endpoint, lambda stub: stub.List, pb.ListRequest()).images
+        names = ((image.created_s, familiar(name)) for image in images for name in image.repo_tags)
+        return max((item for item in names if item[1].startswith(f"{familiar(draft)}-")), default=(0, ""))[1]
+
     def remove_pinned(self, used: Collection[str], deleted_owner: str = "") -> None:
         """Remove the names that ``pin`` gave, unless ``used`` or protected, and each image with its last name.
 

@@ -131,6 +131,11 @@ class Loop:
             return self.builder.request(self.builder.failed)
         self.builder.request(self.builder.builds().keys() & {*names, *users_of(self._project, names)})
 
+    def reload(self) -> None:
+        """Load the project again, as after a change of its files."""
+        self._needs_load, self.error = True, ""
+        self.wake()
+
     def fail_deployment(self, text: str) -> None:
         """Report that a deployment has failed after ``deploy`` returned. It is retried like any other."""
         self._needs_full_deploy = True

@@ -2,7 +2,7 @@
 
 export const STATUS_LABEL = "knarr.dev/dev-status";
 
-const HEALTH = new Map(Object.entries({ building: "starting", starting: "starting", ready: "ready", completed: "completed", failed: "failing" }));
+const HEALTH = new Map(Object.entries({ building: "starting", starting: "starting", ready: "ready", local: "ready", completed: "completed", failed: "failing" }));
 const MAX_ITEMS = 200;
 
 const text = (value) => (typeof value === "string" ? value.replace(/\p{Surrogate}/gu, "?") : ""); // a URL cannot have half a character

@@ -54,7 +54,9 @@ def state_of(container: Inspected, is_task: bool = False, last_run_s: float = 0)
 
 def _listens(container: Inspected, port: int) -> bool:
     # A published port leads to the container's own address, so it cannot reach a listener on loopback.
-    public = (number for address, number in container.sockets or () if not re.match(r"127\.|::1$", address))
+    is_intercepted = "ServedBy" in container.details.get("Knarr", {})  # then it can
+    sockets = container.sockets or ()
+    public = (number for address, number in sockets if is_intercepted or not re.match(r"127\.|::1$", address))
     return container.uptime_s >= FIRST_RUN_S if container.sockets is None else port in public
 
 

@@ -151,6 +151,12 @@ class Engine(Containers):
         """See ``Target``."""
         return [self._services[name] for name in self.project.services]
 
+    def intercept_arguments(self, name: str) -> list[str]:
+        """See ``Target``."""
+        service = self._services[name]
+        is_current = self._deployed is self._plan and service.phase in (Phase.STARTED, Phase.ABORTED)
+        return [f"container/{service.containers[0]['name']}"] if is_current and service.containers else []
+
     def restart(self, overlays: Overlays, names: Collection[str]) -> None:
         """See ``Target``."""
         for service in self._selected:

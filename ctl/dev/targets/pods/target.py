@@ -128,6 +128,14 @@ class Cluster:
                 statuses.append(ServiceStatus(key.name, images=images, workload=key))
         return [*statuses, *reported.values()]  # an upgrade may render other workloads than the preview has
 
+    def intercept_arguments(self, name: str) -> list[str]:
+        """See ``Target``."""
+        is_current = self._deployer.plan is self._plan and not self._deployer.needs_check
+        for workload in self._deployer.workloads if is_current else ():
+            if workload.key.name == name and self._pods.of_revision(workload.revision):
+                return [f"--namespace={workload.key.namespace}", f"{workload.key.kind.lower()}/{name}"]
+        return []
+
     def restart(self, overlays: Overlays, names: Collection[str]) -> None:
         """See ``Target``."""
         workloads = [workload for workload in self._deployer.workloads if workload.key.name in names]

@@ -13,6 +13,8 @@ from typing import NamedTuple
 from knarr.control.api.pods.images import NAMED_IMAGES
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import (
+    PLACEHOLDER,
+    PLACEHOLDER_PROGRAM,
     PROJECT,
     Key,
     accepts_metadata,
@@ -101,6 +103,8 @@ def prepare(
                 version = versions[service]
                 image = version.image if is_followed(document) else version.synced_image or version.image
                 container.update(image=image, imagePullPolicy="IfNotPresent")
+                if image.startswith(f"{PLACEHOLDER}/"):
+                    _run_placeholder(template, container)
                 tokens.append(versions[service].token)
                 if container in template["spec"]["containers"]:
                     slots.append(_slot(template, container, service))
@@ -120,6 +124,15 @@ def prepare(
         is_task = key.kind in ("Job", "CronJob") or _is_task(template)
         workloads.append(Workload(key, document["apiVersion"], revision, replicas, slots, is_parallel, is_task))
     return workloads
+
+
+def _run_placeholder(template: Document, container: Document) -> None:
+    """The image has no other program, and no files with which an init container could fill volumes."""
+    container["command"] = [PLACEHOLDER_PROGRAM]
+    for field_name in ("args", "lifecycle"):
+        container.pop(field_name, None)
+    if container in (init_containers := template["spec"].get("initContainers") or []):
+        init_containers.remove(container)
 
 
 def _is_task(template: Document) -> bool:

@@ -1,0 +1,95 @@
+"""``ctl dev --local``: runs ``ctl intercept`` for one service while the edit loop serves the others.
+
+| state | until | then |
+| --- | --- | --- |
+| waiting | the service is deployed | running |
+| running | its container is replaced, as after a change of its settings | waiting |
+| running | the program exits | over: the service is built and watched like any other |
+"""
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from knarr.cri_runtime.linux.idle import idle_program
+from knarr.ctl.client.context import Context
+from knarr.ctl.dev.plan.local import Choice, choose, without_build
+from knarr.ctl.dev.project.application import Application
+from knarr.ctl.dev.project.documents import PLACEHOLDER
+from knarr.ctl.dev.targets.target import Target
+from knarr.ctl.lib.defaults import INTERCEPT_LOST_CODE, INTERCEPT_PARENT_VARIABLE
+from knarr.ctl.projects.progress import report_progress, warn
+from knarr.ctl.projects.watch.images import draft_name
+from knarr.ctl.projects.watch.loop import Loop
+
+
+class LocalService:
+    """The service ``name``, whose place ``command`` takes. ``owner`` is that of the loop's images."""
+
+    def __init__(self, context: Context, loop: Loop, owner: str, name: str, command: Sequence[str]) -> None:
+        self._context, self._loop, self._owner, self._name, self._command = context, loop, owner, name, command
+        self._choice: Choice | None = None
+        self._process: subprocess.Popen[bytes] | None = None
+        self._is_over = self._has_placeholder = False
+
+    @contextmanager
+    def attached(self) -> Iterator[None]:
+        """Call the other methods during the block. The program has exited afterwards."""
+        with tempfile.TemporaryDirectory(prefix="knarr-placeholder-") as directory:
+            self._build_context = Path(directory)
+            (self._build_context / "idle").write_bytes(idle_program())
+            try:
+                yield
+            finally:
+                if self._process is not None:
+                    self._process.terminate()
+                    self._process.wait()
+                if self._has_placeholder and not self._is_over:
+                    report_progress(f"{self._name} has never been built, so nothing serves it until 'ctl dev' has.")
+
+    @property
+    def running(self) -> str:
+        """The name of the service while the program runs; otherwise empty."""
+        return self._choice.name if self._choice and self._process else ""
+
+    def adapt(self, application: Application) -> Application:
+        """The application to deploy. Raises CtlError."""
+        if self._is_over:
+            return application
+        choice = self._choice = choose(application, self._name)
+        if choice.is_shared:
+            warn(f"other containers need the image of {choice.name}, so it is built, and a build restarts the program")
+        if not choice.service or choice.is_shared:
+            return application
+        adapted = without_build(application, choice.service, self._find_earlier, self._build_context)
+        self._has_placeholder = adapted.project.image_of(choice.service).startswith(f"{PLACEHOLDER}/")
+        return adapted
+
+    def _find_earlier(self, image: str) -> str:
+        return self._loop.images.last_pinned(draft_name(image, self._owner))
+
+    def poll(self, target: Target) -> None:
+        """Take the next step of the module's table."""
+        if self._process is not None and (code := self._process.poll()) is not None:
+            self._process = None
+            if code != INTERCEPT_LOST_CODE:
+                self._is_over = True
+                report_progress(f"{self._name} is no longer local")
+                self._loop.reload()
+        elif self._process is None and self._choice and not self._is_over:
+            arguments = target.intercept_arguments(self._choice.name)
+            if arguments:
+                self._start([*arguments, f"--container={self._choice.container}"])
+
+    def _start(self, arguments: Sequence[str]) -> None:
+        report_progress(f"{self._name} is local: {' '.join(self._command)}")
+        flags = [f"--state-dir={self._context.state_dir}"] if self._context.state_dir else []
+        flags += [f"--kubeconfig={self._context.config}"] if self._context.config else []
+        flags += [f"--context={self._context.context_name}"] if self._context.context_name else []
+        argv = [sys.executable, "-P", "-m", "knarr.ctl", *flags, "intercept", "--timeout=0", *arguments]
+        variables = os.environ | {INTERCEPT_PARENT_VARIABLE: str(os.getpid())}
+        self._process = subprocess.Popen([*argv, "--", *self._command], env=variables)

@@ -1,0 +1,125 @@
+"""Changes an application so that the service of ``--local`` is neither built nor watched.
+
+Its container still has to exist, because the host's program takes its place. It gets the image of the last build, or
+else a placeholder: an idle program, with the variables, ports and volumes that the Dockerfile declares.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from knarr.control.api.serialization.documents import Document
+from knarr.cri_runtime.build import instructions
+from knarr.cri_runtime.build.errors import BuildError
+from knarr.ctl.dev.plan.plan import find_service
+from knarr.ctl.dev.project.application import Application
+from knarr.ctl.dev.project.documents import PLACEHOLDER, PLACEHOLDER_PROGRAM, containers_of, key_of, template_of
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.build_order import plan_of
+from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.watch.builder import with_bases
+
+DECLARATIONS = (instructions.Arg, instructions.Env, instructions.Expose, instructions.Volume)
+
+
+class Choice(NamedTuple):
+    """What ``--local`` names in an application."""
+
+    name: str
+    """The workload, or the service on the engine."""
+    container: str
+    """Empty on the engine."""
+    service: str
+    """The service of the project that builds its image; empty if none does."""
+    is_shared: bool
+    """Whether other containers need that build."""
+
+
+def choose(application: Application, name: str) -> Choice:
+    """Raises CtlError."""
+    services = application.project.services
+    if not application.documents:
+        name = find_service(name, services)
+        return Choice(name, "", name if "build" in services[name] else "", _is_base(application.project, name))
+    workloads = {key_of(item).name: item for item in application.documents if template_of(item)}
+    name = find_service(name, workloads)
+    if workloads[name]["kind"] == "CronJob":
+        fail(f"{name} is a CronJob, which has no container between its runs: intercept one of its Jobs instead")
+    container = _main_container(application, name, workloads[name])
+    service = application.service_of(container) or ""
+    if "build" not in services.get(service, {}):
+        return Choice(name, container["name"], "", is_shared=False)
+    templates = filter(None, map(template_of, application.documents))
+    users = [item for template in templates for item in containers_of(template) if _uses(application, item, service)]
+    is_referenced = any(service in names for names in application.references.values())
+    # A Compose service has its own build, even if the image has the same name as another's.
+    has_other_users = not application.is_converted and (len(users) > 1 or is_referenced)
+    return Choice(name, container["name"], service, has_other_users or _is_base(application.project, service))
+
+
+def without_build(
+    application: Application, name: str, find_earlier: Callable[[str], str], context: Path
+) -> Application:
+    """Replace the build of a service. ``context`` has the program of the placeholder.
+
+    ``find_earlier(image)`` is the name of the last build of an image; empty if there is none.
+    """
+    project = application.project
+    original = project.services[name]
+    service: Service = {**original, "develop": {"watch": []}}
+    del service["build"]
+    service.pop("pull_policy", None)
+    if earlier := find_earlier(project.image_of(name)):
+        service["image"] = earlier
+    else:
+        service["image"] = f"{PLACEHOLDER}/{object_name(project.name)}-{object_name(name)}"
+        service["build"] = {"context": str(context), "dockerfile_inline": placeholder_dockerfile(original)}
+        service["build"]["args"] = original["build"].get("args", {})
+        service["entrypoint"], service["command"] = [PLACEHOLDER_PROGRAM], []
+        if not str(service.get("user", "")).replace(":", "").isdecimal():  # the placeholder has no /etc/passwd
+            service.pop("user", None)
+    services = {**project.services, name: service}
+    return replace(application, project=replace(project, model={**project.model, "services": services}))
+
+
+def placeholder_dockerfile(service: Service) -> str:
+    """The Dockerfile of a service's placeholder. It reads the service's own."""
+    lines = [f"COPY --chmod=755 idle {PLACEHOLDER_PROGRAM}", f'ENTRYPOINT ["{PLACEHOLDER_PROGRAM}"]']
+    with suppress(BuildError, OSError):  # the real build reports them
+        lines += _declarations(service)
+    return "\n".join(["FROM scratch", *lines, ""])
+
+
+def _declarations(service: Service) -> Iterator[str]:
+    if (plan := plan_of(service)) is None:
+        return
+    stages, chain = {stage.number: stage for stage in plan.stages}, [plan.stages[-1]]
+    while isinstance(base := chain[0].base, int):
+        chain.insert(0, stages[base])
+    for instruction in (instruction for stage in chain for instruction in stage.instructions):
+        if isinstance(instruction, DECLARATIONS):
+            yield instruction.text
+        elif isinstance(instruction, instructions.User):  # runAsNonRoot checks it
+            user = instruction.user.partition(":")[0]
+            if not user.isdecimal():
+                user = "0" if user == "root" else "1000"
+            yield f"USER {user}"
+
+
+def _main_container(application: Application, name: str, workload: Document) -> Document:
+    """The first container that the project builds, but preferably the one with the workload's name."""
+    containers: list[Document] = (template_of(workload) or {})["spec"]["containers"]
+    return min(containers, key=lambda item: (not application.service_of(item), item["name"] != name))
+
+
+def _is_base(project: Project, name: str) -> bool:
+    others = [other for other, service in project.services.items() if other != name and "build" in service]
+    return name in with_bases(project, others)
+
+
+def _uses(application: Application, container: Document, service: str) -> bool:
+    return {"name", "image"} <= container.keys() and application.service_of(container) == service
