@@ -2,8 +2,11 @@
 
 import json
 import os
+import pwd
 import subprocess
+import tempfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -132,6 +135,29 @@ def test_browsers_keep_what_they_had(machine: Machine) -> None:
     remove_everywhere([BROWSER])
     assert [certutil(profile, "-L") for profile in profiles] == before
     assert b"knarr-local-ca" not in certutil(found[0].directory, "-L")
+
+
+@pytest.mark.root
+@pytest.mark.needs("certutil")
+def test_with_sudo_the_browser_of_the_user_gets_files_that_it_can_write(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine.install("chromium", "true")
+    with tempfile.TemporaryDirectory() as home:  # the user could not enter tmp_path
+        os.chown(home, 4321, 4321)
+        monkeypatch.setenv("SUDO_UID", "4321")
+        monkeypatch.setattr(pwd, "getpwuid", lambda _: SimpleNamespace(pw_dir=home))
+        machine.trust(stores.find_browser_stores())
+        assert {path.stat().st_uid for path in Path(home).rglob("*")} == {4321}
+
+
+def test_a_user_changes_the_system_s_store_only_through_sudo(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    anchors = machine.anchors()
+    monkeypatch.setattr(os, "geteuid", lambda: 4321)
+    machine.install("sudo", "echo wrong password >&2; exit 1")
+    with pytest.raises(CtlError, match=r"'sudo install .* wrong password"):
+        machine.trust(stores.find_system_stores())
+    assert not [*anchors.iterdir()]
 
 
 def test_the_newer_database_of_chromium_is_not_hidden_by_an_older_one(machine: Machine) -> None:

@@ -28,13 +28,15 @@ def test_each_http_port_gets_a_name_but_no_database_or_debugger() -> None:
     documents = [
         document("web-published", {"port": 15678, "targetPort": 5678}, {"port": 8080}, selector={"app": "web"}),
         document("web-local", {"port": 8443}, {"port": 53, "protocol": "UDP"}, selector={"app": "web"}),
-        document("db", {"port": 5432}),
+        document("db", {"port": 5432}, {"port": 1, "name": "redis"}, {"port": 2, "targetPort": 3306}, {"port": 9229}),
+        document("front", {"port": 80, "appProtocol": "https"}, selector={"app": "web"}),
         document("alias", {"port": 80}, externalName="example.com"),
     ]
     assert {key.name: ports for key, ports in web_ports(documents).items()} == {
         "web-published": [("web", 8080, "http")],
         "web-local": [("web-8443", 8443, "https")],
         "db": [],
+        "front": [("front", 80, "https")],
     }
 
 

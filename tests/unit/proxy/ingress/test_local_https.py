@@ -83,6 +83,12 @@ def test_a_host_gets_a_certificate_unless_it_has_one(
     assert not routers["kube-system/ingress:80"]["hosts"][""][0]["backends"][0]["filters"], "nothing is redirected"
 
 
+def test_an_ingress_keeps_a_certificate_that_it_has_for_all_its_hosts(tmp_path: Path) -> None:
+    own = ingress("a", rules=[rule("a.test", "web", 80)], tls=[{"secretName": "own"}])
+    router = plan(tmp_path, [own], secrets={"default/own": Secret(data={"tls.crt": b"any"})}).routers[ROUTER]
+    assert router["certificates"] == [["", "any\n"]]
+
+
 def test_only_the_local_hosts_of_ingresses_get_certificates(tmp_path: Path) -> None:
     rules = [rule(host, "web", 80) for host in ("*.localhost", "example.com", "")]
     context = context_of(plan(tmp_path / "ca", [ingress("a", rules=rules)]).routers[ROUTER], tmp_path / "ca")
