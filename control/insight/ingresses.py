@@ -44,7 +44,7 @@ def why_ingress(ingress: Ingress, cluster: ClusterView) -> pb.WhyResponse:
     checks, class_name = Checklist(), class_of(ingress)
     if "ingressclasses" in cluster.hidden:
         checks.skip("class, listener and route precedence", "you may not list IngressClasses")
-    elif class_name not in classes:
+    elif class_name not in classes and not is_served(ingress, classes):
         cause = f"its class {class_name} does not exist" if class_name else "it has no class"
         steps = [("ctl get ingressclasses", "list the classes")]
         if class_name:

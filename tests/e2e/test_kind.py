@@ -178,6 +178,7 @@ def test_only_mapped_ports_are_published_and_a_host_port_precedes_the_built_in_i
     assert len(ingress_ports) > 1
     for port in (80, 20080, *ingress_ports):
         assert host.get(f"{ADDRESS}:{port}") == "", port
+    assert host.sh("kubectl get ingress web -o jsonpath='{.spec.ingressClassName}'") == ""
 
 
 def test_logs_are_exported(host):

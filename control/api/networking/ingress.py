@@ -13,6 +13,8 @@ CLASS = "knarr"
 """The ingress class that every new cluster has."""
 DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
 """Annotation that marks the class for ingresses that name none."""
+FALLBACK_CLASS = "knarr.dev/is-fallback-class"
+"""Annotation of one of knarr's classes: it serves ingresses without a class, unless another controller has one."""
 LEGACY_CLASS = "kubernetes.io/ingress.class"
 """Annotation of an ingress: its class. It is older than the field ``spec.ingressClassName``."""
 MISSING_CLASS = (
@@ -42,7 +44,11 @@ def missing_class_warning(ingress: Ingress, classes: Container[str]) -> str:
 
 def is_served(ingress: Ingress, classes: Mapping[str, IngressClass]) -> bool:
     """Whether the class of the ingress, looked up in ``classes``, is one that the cluster's proxies serve."""
-    ingress_class = classes.get(class_of(ingress))
+    name = class_of(ingress)
+    if not name:
+        has_fallback = any(item.metadata.annotations.get(FALLBACK_CLASS) == "true" for item in classes.values())
+        return has_fallback and all(item.spec.controller == CONTROLLER for item in classes.values())
+    ingress_class = classes.get(name)
     return ingress_class is not None and ingress_class.spec.controller == CONTROLLER
 
 

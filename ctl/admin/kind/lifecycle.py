@@ -1,5 +1,6 @@
 """Creates a named cluster with ``ctl up``, and deletes it with ``ctl down --purge``."""
 
+import asyncio
 import io
 import os
 import shlex
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from pathlib import Path
 
+from knarr.control.api.networking import ingress
 from knarr.ctl.admin.down import down
 from knarr.ctl.admin.kind import contexts, docker_cli
 from knarr.ctl.admin.kind.config import Config
@@ -22,6 +24,7 @@ from knarr.ctl.client.context import RUNTIME_CHOICES, Context, environment_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.parser import UsageError, read
+from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.host.rootless.namespaces import inside
@@ -36,6 +39,7 @@ from knarr.ctl.local.state.resolution import free_network, node_address
 from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
 from knarr.linux.host_access import LOWEST_PORT
 from knarr.linux.privileges import NO_CONTAINERS
+from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 from knarr.storage.files import make_directory, replace_file
 
 KUBERNETES_VARIABLE = "KNARR_KIND_KUBERNETES"
@@ -78,6 +82,7 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
                 _prepare(layout, settings, plan)
                 _start(layout, flags, output)
                 cluster = LocalCluster.load(layout)
+                asyncio.run(_unset_default_ingress_class(cluster))
                 is_internal = any(flag.startswith("--node-ip=") for flag in flags)
                 server = contexts.server_of(cluster, is_internal)
                 cluster_kubeconfig.export(cluster, contexts.name_of(name), server, kubeconfig)
@@ -148,6 +153,13 @@ def _start(layout: Layout, flags: Sequence[str], output: Output) -> None:
     _run(up, layout, flags, output)
     if not read_settings(layout).has_node:
         raise CtlError(NO_CONTAINERS)
+
+
+async def _unset_default_ingress_class(cluster: LocalCluster) -> None:
+    """kind has no default class, so the controller that a project installs gets the Ingresses that name none."""
+    annotations = {ingress.DEFAULT_CLASS: None, ingress.FALLBACK_CLASS: "true"}
+    async with client_of(cluster) as client:
+        await client.patch(IngressClass, ingress.CLASS, {"metadata": {"annotations": annotations}})
 
 
 def _run(command: cli.Command, layout: Layout, flags: Sequence[str], output: Output) -> None:

@@ -3,7 +3,7 @@
 import pytest
 from support.waiting import until_async
 
-from knarr.control.api.networking.ingress import CONTROLLER, LEGACY_CLASS, is_served
+from knarr.control.api.networking.ingress import CONTROLLER, FALLBACK_CLASS, LEGACY_CLASS, is_served
 from knarr.control.client import Client
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
@@ -27,3 +27,14 @@ async def test_the_warning_lasts_until_the_class_exists(client: Client, monkeypa
     created = await client.create(IngressClass(metadata={"name": "traefik"}, spec={"controller": CONTROLLER}))
     await until_async(is_quiet, "the warning to stop")
     assert is_served(ingress, {"traefik": created})
+
+
+def test_the_fallback_class_leaves_an_ingress_without_a_class_to_another_controller() -> None:
+    plain = IngressClass(spec={"controller": CONTROLLER})
+    fallback = IngressClass(metadata={"annotations": {FALLBACK_CLASS: "true"}}, spec={"controller": CONTROLLER})
+    other = IngressClass(spec={"controller": "traefik.io/ingress-controller"})
+    assert is_served(Ingress(), {"knarr": fallback, "nginx": plain})
+    assert not is_served(Ingress(), {"knarr": plain})
+    assert not is_served(Ingress(), {"knarr": fallback, "traefik": other})
+    assert not is_served(Ingress(spec={"ingressClassName": "missing"}), {"knarr": fallback})
+    assert is_served(Ingress(spec={"ingressClassName": "knarr"}), {"knarr": fallback, "traefik": other})
