@@ -5,6 +5,7 @@ lists the exceptions.
 """
 
 import contextlib
+import fcntl
 import functools
 import importlib.util
 import json
@@ -57,7 +58,8 @@ PROGRAMS = (
         "head",
         "dd",
     ),
-    *("stat", "touch", "readlink", "grep", "seq", "python3", "unshare", "mkdir"),
+    *("stat", "touch", "readlink", "grep", "seq", "unshare", "mkdir"),
+    *(() if os.environ.get("KNARR_TEST_NO_PYTHON_IMAGE") else ("python3",)),  # an emulated CPU packs it for minutes
 )
 LIST_PROCESSES = r"""
 import os
@@ -401,7 +403,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run each test that uses ``runtime`` on both runtimes, except those in KNARR_ONLY."""
     if "runtime_name" not in metafunc.fixturenames:
         return
-    # Each worker would build the image for its own runtime, which takes longer than its share of the quick tests.
+    # Each worker would start its own runtime, which takes longer than its share of the quick tests.
     group = [pytest.mark.xdist_group("cri-quick")] if metafunc.definition.get_closest_marker("quick") else []
     names: list[Any] = [pytest.param("knarr", marks=group)]
     if not _is_knarr_only(metafunc.module.__name__, metafunc.function.__name__):
@@ -420,22 +422,54 @@ def runtime_name() -> str:
     raise NotImplementedError
 
 
-def _running(kind: type[Runtime]) -> Iterator[Runtime]:
+def _new_runtime(kind: type[Runtime] = Runtime) -> Runtime:
     if os.geteuid() != 0:
         pytest.skip("needs root")
-    runtime = kind(Path(tempfile.mkdtemp(prefix="kc-", dir="/tmp")))
-    try:
-        runtime.start()
-        runtime.make_image()
-        yield runtime
-    finally:
-        runtime.close()
+    return kind(Path(tempfile.mkdtemp(prefix="kc-", dir="/tmp")))
+
+
+def _copy_images(source: Path, target: Path) -> None:
+    """Copy an image store. The files of its layers never change, so they are hard links where that is possible."""
+
+    def copy(old: str, new: str) -> None:
+        if len(Path(old).relative_to(source).parts) > 2:  # a blob, or a file in a snapshot
+            with contextlib.suppress(OSError):  # another file system
+                os.link(old, new)
+                return
+        shutil.copy2(old, new)
+
+    shutil.copytree(source, target, symlinks=True, copy_function=copy)
 
 
 @pytest.fixture(scope="session")
-def knarr() -> Iterator[Runtime]:
+def image_store(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Path:
+    """An image store with the test image, which the first worker builds for all. Only to be copied."""
+    own = tmp_path_factory.getbasetemp()
+    store = (own.parent if hasattr(request.config, "workerinput") else own) / "cri-images"
+    with store.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not store.exists():
+            with contextlib.closing(_new_runtime()) as runtime:
+                runtime.start()
+                runtime.make_image()
+                runtime.stop()
+                _copy_images(runtime.base / "root" / "images", partial := own / "partial-cri-images")
+                partial.rename(store)
+    return store
+
+
+@pytest.fixture(scope="session")
+def knarr(request: pytest.FixtureRequest) -> Iterator[Runtime]:
     """The session-wide cri_runtime daemon."""
-    yield from _running(Runtime)
+    with contextlib.closing(_new_runtime()) as runtime:
+        if "python3" in PROGRAMS:
+            (runtime.base / "root").mkdir(mode=0o700)
+            _copy_images(request.getfixturevalue("image_store"), runtime.base / "root" / "images")
+            runtime.start()
+        else:  # to pack the other programs is faster than to start another daemon
+            runtime.start()
+            runtime.make_image()
+        yield runtime
 
 
 @pytest.fixture(scope="session")
@@ -443,7 +477,11 @@ def containerd() -> Iterator[Runtime]:
     """Debian's containerd, for the whole session."""
     if missing := containerd_fixture.missing():
         pytest.skip(f"containerd cannot run here: {missing} missing")
-    yield from _running(containerd_fixture.runtime_class(Runtime, PROGRAMS, f"docker.io/library/{IMAGE}"))
+    kind = containerd_fixture.runtime_class(Runtime, PROGRAMS, f"docker.io/library/{IMAGE}")
+    with contextlib.closing(_new_runtime(kind)) as runtime:
+        runtime.start()
+        runtime.make_image()
+        yield runtime
 
 
 @pytest.fixture
@@ -456,12 +494,12 @@ def runtime(runtime_name: str, request: pytest.FixtureRequest) -> Iterator[Runti
 
 
 @pytest.fixture(scope="session")
-def with_nri(knarr: Runtime) -> Iterator[Runtime]:
+def with_nri(image_store: Path) -> Iterator[Runtime]:
     """A cri_runtime daemon that accepts NRI plugins at ``base``/nri.sock."""
     runtime = Runtime(Path(tempfile.mkdtemp(prefix="kc-", dir="/tmp")))
     runtime.flags = ("--nri-socket", str(runtime.base / "nri.sock"))
     try:
-        shutil.copytree(knarr.base / "root" / "images", runtime.base / "root" / "images", symlinks=True)
+        _copy_images(image_store, runtime.base / "root" / "images")
         runtime.start()
         yield runtime
     finally:
@@ -469,26 +507,26 @@ def with_nri(knarr: Runtime) -> Iterator[Runtime]:
 
 
 @pytest.fixture
-def own_runtime(knarr: Runtime) -> Iterator[Runtime]:
+def own_runtime(image_store: Path) -> Iterator[Runtime]:
     """A private cri_runtime daemon that the test may kill."""
-    yield from _private_runtime(knarr)
+    yield from _private_runtime(image_store)
 
 
 @pytest.fixture
-def small(knarr: Runtime) -> Iterator[Runtime]:
+def small(image_store: Path) -> Iterator[Runtime]:
     """A private cri_runtime daemon whose disk has little free space."""
-    yield from _private_runtime(knarr, free_bytes=24 << 20)  # the runtime reserves 8 MiB of it
+    yield from _private_runtime(image_store, free_bytes=24 << 20)  # the runtime reserves 8 MiB of it
 
 
-def _private_runtime(knarr: Runtime, free_bytes: int = 0) -> Iterator[Runtime]:
+def _private_runtime(images: Path, free_bytes: int = 0) -> Iterator[Runtime]:
     runtime = Runtime(Path(tempfile.mkdtemp(prefix="kc-", dir="/tmp")))
-    images, root = knarr.base / "root" / "images", runtime.base / "root"
+    root = runtime.base / "root"
     root.mkdir(mode=0o700)
     if free_bytes:
         size = free_bytes + sum(path.lstat().st_size for path in images.rglob("*"))
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "small", root], check=True)
     try:
-        shutil.copytree(images, root / "images", symlinks=True)
+        _copy_images(images, root / "images")
         runtime.start()
         yield runtime
         runtime.remove_all()

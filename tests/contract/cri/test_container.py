@@ -306,7 +306,7 @@ def test_out_of_memory_is_reported(runtime: Any, sandbox: Any) -> None:
         config.linux.resources.memory_limit_in_bytes = 24 << 20
         config.linux.resources.memory_swap_limit_in_bytes = 24 << 20
 
-    container = runtime.run(sandbox, "python3", "-c", "x = bytearray(200 << 20)", change=limited)
+    container = runtime.run(sandbox, "dd", "if=/dev/zero", "of=/dev/null", "bs=200M", "count=1", change=limited)
     status = runtime.exited(container)
     assert (status.exit_code, status.reason) == (137, "OOMKilled")
 
