@@ -39,11 +39,11 @@ class _Verifying:
         return super().write(data)  # type: ignore[misc]
 
 
-class _Object(_Verifying, ssl.SSLObject):  # type: ignore[misc]
+class _Object(_Verifying, ssl.SSLObject):
     pass
 
 
-class _Socket(_Verifying, ssl.SSLSocket):  # type: ignore[misc]
+class _Socket(_Verifying, ssl.SSLSocket):
     def send(self, data: Any, flags: int = 0) -> int:
         if not self._is_verified:
             self.do_handshake()
