@@ -63,8 +63,8 @@ class HttpsNames:
         self._ports: HttpsPorts | None = None
         self._is_trusted = False
         self._next_attempt = self._next_recheck = 0.0
-        self._failing_since: float | None = None
-        """Infinite once the failure has been reported."""
+        self._failing_since = self._failed_at = -math.inf
+        self._has_warned = False
 
     @cached_property
     def _origin(self) -> Origin:
@@ -119,12 +119,13 @@ class HttpsNames:
     def _note_failure(self, err: Exception) -> None:
         """Try again soon at first, and after one warning at a slow pace."""
         now = time.monotonic()
-        since = self._failing_since = self._failing_since or now
-        if now - since > URL_TIMEOUT_S:
+        if now - self._failed_at > RECHECK_S:  # the previous failure is no part of this one
+            self._failing_since = now
+        if now - self._failing_since > URL_TIMEOUT_S and not self._has_warned:
             remedy = ". If knarr was upgraded, run 'ctl upgrade'." if isinstance(err, Unreachable) else ""
             warn(f"the HTTPS URLs do not work: {err}{remedy}")
-            self._failing_since = math.inf
-        self._next_attempt = now + (CHECK_S if self._failing_since > now else RETRY_S)
+            self._has_warned = True
+        self._failed_at, self._next_attempt = now, now + (CHECK_S if self._has_warned else RETRY_S)
 
     def _announce(self, host: str, subject: str) -> None:
         """Print a URL if it is new. If its port has changed, all URLs are new."""
@@ -132,7 +133,7 @@ class HttpsNames:
             return
         self._ports = self._ports or HttpsPorts(self._context.layout)
         url, is_first = https_url(host, self._ports.find(host)), not self._urls
-        self._next_recheck, self._failing_since = time.monotonic() + RECHECK_S, None
+        self._next_recheck = time.monotonic() + RECHECK_S
         self._is_trusted = is_trusted(self._ports.pem)
         if self._urls.get(host, url) != url:
             self._urls.clear()

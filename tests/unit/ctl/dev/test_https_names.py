@@ -9,8 +9,10 @@ import pytest
 from support.memory_client import MemoryClient
 
 from knarr.control.api.networking.dev_names import ANNOTATION, DevName, format_names, names_of
+from knarr.control.client import errors
 from knarr.ctl.dev.plan.https_names import WebPort, choose_domain, web_ports
 from knarr.ctl.dev.project.documents import PROJECT, Key
+from knarr.ctl.dev.targets import https
 from knarr.ctl.dev.targets.https import HttpsNames
 from knarr.ctl.dev.targets.origin import image_owner, project_id
 from knarr.ctl.dev.targets.status import ServiceStatus
@@ -113,6 +115,22 @@ def test_an_alias_follows_its_container_and_only_own_aliases_are_deleted(project
     assert [*cluster.hosts()] == ["a", "b", "c", key.name]
     assert cluster.all(Service)[-1].spec.externalName == "172.18.0.4"
     assert json.loads(cluster.all(Service)[-1].metadata.annotations[ANNOTATION])["version"] == 1
+
+
+def test_only_a_lasting_failure_gets_a_warning_and_only_one(
+    project: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def refuse(*_: object) -> None:
+        raise errors.Forbidden("a policy denies it")
+
+    names = names_in(cluster := Cluster(service("web", project)))
+    cluster.patch = refuse
+    names.expect({WEB: PORTS})
+    for seconds, warnings in (([0, 100, 200], 0), (range(201, 260), 1)):
+        for now in seconds:
+            monkeypatch.setattr(https, "time", SimpleNamespace(monotonic=lambda now=now: now))
+            names.poll({})
+        assert "".join(capsys.readouterr()).count("the HTTPS URLs do not work: a policy denies it") == warnings
 
 
 def test_the_plain_url_is_preferred_until_the_other_is_trusted() -> None:
