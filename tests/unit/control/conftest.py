@@ -60,9 +60,11 @@ class Store:
             self._process.wait()
 
     async def wipe(self) -> None:
-        """Delete every key, once the store responds."""
+        """Delete every key and the history, which each new API server would replay, once the store responds."""
         async with Etcd([self.url], timeout_s=60) as etcd:  # the store starts slowly on a busy host
-            await etcd.delete_range(b"\0", b"\0")
+            response = await etcd.delete_range(b"\0", b"\0")
+            if response.deleted:
+                await etcd.compact(response.header.revision)
 
 
 class Server:
@@ -131,6 +133,16 @@ async def store(store_kind: str, stores: dict[str, Store]) -> Store:
     instance.start()
     await instance.wipe()
     return instance
+
+
+@pytest.fixture
+def new_store(store_kind: str, tmp_path: Path) -> Iterator[Store]:
+    """A store that has never been used or compacted."""
+    instance = Store(store_kind, tmp_path / "store")
+    with instance.reservations[0], instance.reservations[1]:
+        instance.start()
+        yield instance
+        instance.stop()
 
 
 @pytest.fixture

@@ -31,7 +31,7 @@ REF = pb.ObjectRef(api_version="v1", kind="ConfigMap", namespace="default", name
 
 
 async def test_history_lists_the_versions_of_a_deleted_object(client: Client) -> None:
-    name = "deleted-twice"  # the store is shared, and has the history of the other tests' objects
+    name = "deleted-twice"
     ref = pb.ObjectRef(api_version="v1", kind="ConfigMap", namespace="default", name=name)
     first = await client.create(config(name, a="1"))
     await client.patch(ConfigMap, name, {"data": {"a": "2", "b": "x"}}, namespace="default")
@@ -99,9 +99,16 @@ async def test_a_continue_token_expires_even_if_its_revision_is_retained(
     assert {item.metadata.name for item in rest.items} >= {"b", "c"}
 
 
-async def test_a_time_before_the_creation_of_the_cluster_does_not_blame_a_compaction(client: Client) -> None:
-    with pytest.raises(errors.Expired, match="the cluster did not exist at that time"):
-        await client.moment(pb.MomentRequest(seconds_ago=3600))
+async def test_a_time_before_the_creation_of_the_cluster_does_not_blame_a_compaction(
+    new_store: Any, make_server: Any
+) -> None:
+    await new_store.wipe()  # waits until it responds
+    server = make_server(new_store.url)
+    await server.start()
+    async with Client(server.address) as client:
+        with pytest.raises(errors.Expired, match="the cluster did not exist at that time"):
+            await client.moment(pb.MomentRequest(seconds_ago=3600))
+    await server.stop()
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])

@@ -38,9 +38,9 @@ def store_kind() -> str:
 @pytest.fixture
 async def http(store: Any, make_server: Any, free_port: int) -> AsyncIterator[aiohttp.ClientSession]:
     server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}")
-    await server.start()
-    await server.stop()
     async with Etcd([store.url]) as etcd:  # so that some revisions are too old for the watch caches
+        for _ in range(3):
+            await etcd.put(b"x", b"")
         await etcd.compact((await etcd.range(b"x")).header.revision)
     await server.start()
     async with aiohttp.ClientSession(f"http://127.0.0.1:{free_port}") as session:
