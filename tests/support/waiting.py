@@ -19,17 +19,18 @@ def until(
     timeout_s: float = 60,
     *,
     retry_on: Errors = (),
-    max_delay_s: float = 0.3,
+    max_delay_s: float = 2,
 ) -> Any:
     """Call ``condition`` until its result is truthy, and return the result. Errors in ``retry_on`` count as falsy."""
     started = time.monotonic()
     while True:
+        called = time.monotonic()
         try:
             if last := condition():
                 return last
         except retry_on as error:
             last = error
-        time.sleep(min(_next_delay(started, timeout_s, what, last), max_delay_s))
+        time.sleep(min(_next_delay(started, timeout_s, what, last, time.monotonic() - called), max_delay_s))
 
 
 async def until_async(
@@ -68,11 +69,14 @@ async def until_stalled(progress: Callable[[], int]) -> int:
             return before
 
 
-def _next_delay(started: float, timeout_s: float, what: str, last: Any) -> float:
-    """A quarter of the time waited so far, so that short waits are precise and long ones are cheap."""
+def _next_delay(started: float, timeout_s: float, what: str, last: Any, check_s: float = 0) -> float:
+    """A quarter of the time waited so far, so that short waits are precise and long ones are cheap.
+
+    The limit is 0.3 s, or the duration of the last check: one that runs ``ctl`` would otherwise keep a CPU busy.
+    """
     waited = time.monotonic() - started
     if waited > timeout_s * TIMEOUT_FACTOR:
         raise AssertionError(
             f"timed out after {waited:.0f} s waiting for {what or 'a condition'}; last result: {last!r}"
         )
-    return min(max(waited / 4, 0.01), 0.3)
+    return min(max(waited / 4, 0.01), max(check_s, 0.3))
