@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from knarr.protos.knarr import images_pb2, images_plain_pb2
@@ -79,10 +79,12 @@ def assert_same(one: Any, other: Any) -> None:
     assert one == other and type(one) is type(other)
 
 
+@pytest.mark.parametrize("examples", [25, pytest.param(200, marks=pytest.mark.long)])
 @pytest.mark.parametrize("name", MESSAGES)
-def test_both_read_what_the_other_writes(name: str) -> None:
+def test_both_read_what_the_other_writes(name: str, examples: int) -> None:
     message = MESSAGES[name]
 
+    @settings(max_examples=examples)
     @given(values_of(message))
     def check(values: dict[str, Any]) -> None:
         theirs = getattr(images_pb2, name)(**values)
