@@ -102,6 +102,7 @@ async def test_clock_jumps_violate_no_guarantee(tmp_path: Path) -> None:
     assert report.counts["clock"]
 
 
+@pytest.mark.long
 async def test_three_etcd_members_pass_the_checks(tmp_path: Path) -> None:
     """Two known bugs of etcd 3.4.23 are avoided, since the checks would detect them.
 

@@ -210,7 +210,7 @@ def test_the_history_is_bounded(chart):
     assert len(chart.kit.get("secrets", selector="owner=helm")) == HISTORY_MAX
 
 
-@BOTH_VERSIONS
+@mainly_with(3)
 def test_the_fixture_installs_and_upgrades_a_release(cluster, helm, tmp_path):
     with cluster.namespace() as first, cluster.namespace() as second:
         group, directory = f"{first.namespace}.test", tmp_path / "chart"

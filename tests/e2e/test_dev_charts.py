@@ -81,7 +81,7 @@ def shop(app: Directory, helm: None) -> Iterator[Shop]:
     assert project.get("secrets,deployments,jobs", ".items[*].metadata.name") == ""
 
 
-@BOTH_VERSIONS
+@mainly_with(4)
 def test_hooks_and_tests_run_the_built_image_and_a_failed_install_is_repeated(shop: Shop) -> None:
     shop.template("app", workload("web"), hook("check", "test"), hook("migrate", "pre-upgrade"))
     shop.template("seed", hook("seed", "pre-install", "time.sleep(1); exit(1)", ttlSecondsAfterFinished=1))

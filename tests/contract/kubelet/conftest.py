@@ -40,14 +40,6 @@ NO_HOUSEKEEPING = ("--eviction-hard=", "--image-gc-high-threshold=100")
 """Prevents a full disk on the host from evicting the pods of a test."""
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """CI repeats only the tests of pods on containerd. ``make test-long`` repeats the other files."""
-    for item in items:
-        is_on_containerd = hasattr(item, "callspec") and item.callspec.params.get("runtime") == "containerd"
-        if item.path.parent == Path(__file__).parent and item.path.name != "test_pods.py" and is_on_containerd:
-            item.add_marker(pytest.mark.long)
-
-
 @pytest.fixture(scope="session")
 def image_tar(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A docker archive of ``IMAGE``: a shell and a few programs."""
@@ -72,7 +64,9 @@ def work() -> Iterator[Path]:
 
 @pytest_asyncio.fixture(
     params=[
-        pytest.param("containerd", marks=pytest.mark.needs("containerd", "ctr", "/usr/lib/cni/ptp")),
+        pytest.param(
+            "containerd", marks=[pytest.mark.long, pytest.mark.needs("containerd", "ctr", "/usr/lib/cni/ptp")]
+        ),
         "cri_runtime",
     ],
     scope="module",

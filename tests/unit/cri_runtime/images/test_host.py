@@ -109,7 +109,9 @@ def run_bare(command: list[str]) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("program", ["python3", "/usr/bin/python3", sys.executable])
+@pytest.mark.parametrize(
+    "program", [pytest.param("python3", marks=pytest.mark.long), "/usr/bin/python3", sys.executable]
+)
 async def test_python_starts_in_its_image(store: ImageStore, program: str) -> None:
     if shutil.which(program) is None:
         pytest.skip(f"no {program} on this host")

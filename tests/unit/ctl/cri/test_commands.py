@@ -18,7 +18,7 @@ import pytest
 import yaml
 from support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.root]
+pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.xdist_group("ctl-cri")]
 Ctl = Callable[..., Any]
 
 

@@ -84,6 +84,7 @@ def test_a_tree_is_drawn_with_box_characters() -> None:
 
 @pytest.mark.root
 @pytest.mark.needs("containerd")
+@pytest.mark.xdist_group("ctl-cri")
 def test_go_templates_of_statuses(ctl: Ctl, container: str, pod: str) -> None:
     template = "{{.status.metadata.name}} {{.status.state}}"
     assert ctl("inspect", "-o", "go-template", "--template", template, container).stdout == "main CONTAINER_RUNNING\n"
@@ -96,6 +97,7 @@ def test_go_templates_of_statuses(ctl: Ctl, container: str, pod: str) -> None:
 
 @pytest.mark.root
 @pytest.mark.needs("containerd")
+@pytest.mark.xdist_group("ctl-cri")
 def test_diff_shows_what_was_written(ctl: Ctl, container: str) -> None:
     ctl("exec", "-s", container, "sh", "-c", "echo x > /added; touch /etc/more")
     ctl("exec", "-s", container, "python3", "-c", "import os; os.unlink('/bin/false')")
@@ -107,6 +109,7 @@ def test_diff_shows_what_was_written(ctl: Ctl, container: str) -> None:
 
 @pytest.mark.root
 @pytest.mark.needs("containerd")
+@pytest.mark.xdist_group("ctl-cri")
 def test_tree_shows_all_of_a_pod(ctl: Ctl, container: str, pod: str) -> None:
     output = ctl("tree", pod).stdout
     assert re.match(rf"pod default/web  {pod[:13]}  Ready  10\.\d+\.\d+\.\d+\n", output)
@@ -118,6 +121,7 @@ def test_tree_shows_all_of_a_pod(ctl: Ctl, container: str, pod: str) -> None:
 
 @pytest.mark.root
 @pytest.mark.needs("containerd")
+@pytest.mark.xdist_group("ctl-cri")
 def test_top_shows_resource_usage(argv: list[str], container: str) -> None:
     command = [*argv, "top", "--once", "-d", "1.5"]
     header, *rows = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
