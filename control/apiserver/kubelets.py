@@ -251,7 +251,7 @@ class HttpKubelet:
             async with asyncio.timeout(timeout_s), aclosing(self._get(f"{self._url}/stats/summary", {})) as chunks:
                 return stats_of(json.loads(b"".join([data async for data in chunks])))
         except (TimeoutError, ValueError) as err:
-            raise _unavailable(err if str(err) else "timeout") from err
+            raise _unavailable(str(err) or "timeout") from err
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
         """See Kubelet."""

@@ -9,13 +9,15 @@ import socket
 import ssl
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 from support.certificate_chains import HOST, Chain
 
+from knarr.control.api.errors import Unavailable
+from knarr.control.apiserver.kubelets import HttpKubelet
 from knarr.control.apiserver.main import tls_of
 from knarr.control.apiserver.store.backends import load_ca_bundle
 from knarr.control.client.http.login import Credentials, Login
@@ -150,3 +152,13 @@ def test_the_search_is_bounded() -> None:
     presented = [chain.presented[0], *[chain.presented[1]] * 60]
     with pytest.raises(UntrustedError, match="more than 100"):
         verify(presented, read_bundle(chain.bundle), datetime.now(UTC), SERVER_AUTH)
+
+
+async def test_a_kubelet_with_a_certificate_of_its_own_gets_advice(tmp_path: Path) -> None:
+    served = Chain("", "self-signed").context(ssl.PROTOCOL_TLS_SERVER, tmp_path)
+    pair = Chain("apiserver").write(tmp_path / "client.pem")
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=served) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with aclosing(HttpKubelet(address, tls_of("--kubelet", pair, pair, pair))) as kubelet:
+            with pytest.raises(Unavailable, match="set serverTLSBootstrap"):
+                await kubelet.stats(30)
