@@ -27,12 +27,10 @@ SECTIONS = {
         "why": ("knarr.ctl.verbs.insight.why:why", "Explain the state of an object, or why a request is denied"),
         "down": ("knarr.ctl.admin.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
     },
-    "Develop and test": {
+    "Develop": {
         "dev": ("knarr.ctl.dev.command:dev", "Build and deploy an app, and update it when you save a file"),
         "intercept": ("knarr.ctl.intercept.command:intercept", "Run a program of this host in a workload's place"),
         "url": ("knarr.ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
-        "kind": ("knarr.ctl.admin.kind.commands:kind", "Create and delete named clusters, with kind's commands"),
-        "test-cluster": ("knarr.ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
     },
     "Docker": {
         "compose": ("knarr.ctl.compose.group:compose", "Run the services of a compose.yaml, or convert them"),
@@ -90,6 +88,12 @@ SECTIONS = {
         "api-versions": ("knarr.ctl.verbs.read.api_resources:api_versions", "List the API versions of the server"),
         "plugin": ("knarr.ctl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
     },
+    "Test": {
+        "kind": ("knarr.ctl.admin.kind.commands:kind", "Create and delete named clusters, with kind's commands"),
+        "test-cluster": ("knarr.ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
+        "envtest": ("knarr.ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
+        "pytest-path": ("knarr.ctl.testkit.other_environment:pytest_path", "Print a directory with pytest's fixtures"),
+    },
     "Diagnose": {
         "status": ("knarr.ctl.admin.status:status", "Show the health, uptime and memory of all components"),
         "clusters": ("knarr.ctl.admin.clusters:clusters", "List the default cluster and the named ones"),
@@ -117,8 +121,6 @@ SECTIONS = {
     },
     "Set up and maintain": {
         "env": ("knarr.ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
-        "envtest": ("knarr.ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
-        "pytest-path": ("knarr.ctl.testkit.other_environment:pytest_path", "Print a directory with pytest's fixtures"),
         "completion": ("knarr.ctl.client.completion:completion", "Print the shell's completion script"),
         "trust": ("knarr.ctl.admin.trust:trust", "Trust the CA of local HTTPS names in browsers and on this host"),
         "backup": ("knarr.ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),

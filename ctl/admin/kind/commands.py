@@ -96,6 +96,7 @@ def _stopped_note(cluster: LocalCluster) -> str:
 @_command("cluster")
 @NAME
 @KUBECONFIG
+@cli.Implied("--wait", type=parse_duration, metavar="TIME", help="It always waits until the nodes are ready.")
 def create_cluster(
     context: Context,
     name: str | None,
@@ -103,9 +104,7 @@ def create_cluster(
     file: str | None = cli.option("--config", metavar="FILE", help="kind's configuration file; - for stdin."),
     image: str = cli.option("--image", default="", help="A node image, whose tag selects a version of Kubernetes."),
     retain: bool = cli.option("--retain", help="Keep the cluster and its logs if it fails to start."),
-    wait: float | None = cli.option(
-        "--wait", type=parse_duration, metavar="TIME", help="Accepted; the command always waits until nodes are ready."
-    ),
+    **implied: object,
 ) -> None:
     """Create a cluster with a name, with free ports and address ranges, and make it kubectl's current context."""
     from knarr.ctl.admin.kind import config, contexts, lifecycle

@@ -18,6 +18,18 @@ down
 down --purge                        # also removes all objects and images
 ui
 ui --text                           # in the terminal
+clusters
+kind create cluster --name e2e --config kind.yaml
+kind load docker-image app:v1 --name e2e
+kind load image-archive app.tar --name e2e
+kind get clusters
+kind get nodes --name e2e
+kind get kubeconfig --name e2e > kubeconfig
+kind export kubeconfig --name e2e
+kind export logs logs --name e2e
+kind delete cluster --name e2e
+kind delete clusters --all
+kind version
 doctor
 doctor -o json
 demo

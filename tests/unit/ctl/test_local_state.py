@@ -120,7 +120,7 @@ def test_the_offset_shifts_every_port() -> None:
         ({"node_name": "Node_1"}, "not an RFC 1123 name"),
         ({"port_offset": 60000}, "puts the apiserver on port 67443"),
         ({"port_offset": -5000}, "puts the store on port -2621"),
-        ({"network": 10}, "out of range: 0 to 9"),
+        ({"network": 50}, "out of range: 0 to 49"),
         ({"nodes": 0}, "out of range: 1 to 50"),
     ],
 )
@@ -234,7 +234,7 @@ def test_the_first_free_network_is_taken() -> None:
     assert free_network(exists, always, {"knarr2", "knarr3"}.__contains__) == 4  # clusters that are down keep theirs
     assert free_network(exists, always, lambda bridge: False, [IPv4Address("10.246.0.9")]) == 3  # used by the host
     assert free_network(exists, always, lambda bridge: True) == 2  # while there are others
-    with pytest.raises(LocalClusterError, match="all 10 networks are taken"):
+    with pytest.raises(LocalClusterError, match="all 50 networks are taken"):
         free_network(lambda bridge: True)
 
 
