@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.printing.formatting import table
+from knarr.ctl.lib.printing.table import render
 from knarr.ctl.local.host.processes import read_pid_file
 from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -23,7 +23,7 @@ def clusters(context: Context) -> None:
     if not found:
         cli.echo("No clusters found: 'ctl up' or 'ctl kind create cluster' starts one.", err=True)
         return
-    cli.echo(table([COLUMNS, *map(_row, found)]))
+    cli.echo(render(COLUMNS, [*map(_row, found)]), nl=False)
 
 
 def is_running(cluster: LocalCluster) -> bool:

@@ -172,6 +172,7 @@ def test_only_mapped_ports_are_published_and_a_host_port_precedes_the_built_in_i
     host.sh("kubectl create ingress web --rule='/*=web:80'")
     host.wait_for_response("127.0.0.1:30080", "web")
     host.wait_for_response(f"{ADDRESS}:8080", "web")
+    assert host.get(host.sh("ctl --cluster kind url service/web --timeout 1m")) == "web"
     host.serve("controller", "control-plane", ports=[{"containerPort": 8000, "hostPort": 80}])
     host.wait_for_response("127.0.0.1:8080", "controller")
     ingress_ports = host.sh("kubectl get services -A -o jsonpath='{..nodePort}'").split()
@@ -233,7 +234,7 @@ def test_a_node_image_selects_kubernetes_whose_flags_may_name_files_of_the_node(
     script = f"""
         cache=.cache/knarr/kubernetes/linux-$(dpkg --print-architecture); mkdir -p $cache
         ln -s {programs} $cache/{version}
-        echo '{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{{level: Metadata}}]}}' >all.yaml
+        printf '%s\\n' 'apiVersion: audit.k8s.io/v1' 'kind: Policy' 'rules: [level: Metadata]' >all.yaml
         kind create cluster --name real --image kindest/node:{version} --config - 2>&1
         kubectl version
         docker exec real-control-plane grep -c -m1 '"kind":"Event"' /var/log/kubernetes/audit.log

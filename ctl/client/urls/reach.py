@@ -121,9 +121,11 @@ class Shell:
         return places
 
     def _cluster_port(self, target: Target) -> Port | None:
-        """The IPv4 socket at the cluster IP, if the target has no other, or if its node port is taken on the host."""
+        """The IPv4 socket at the cluster IP, if the target has no other, or if the host cannot have its node port."""
         places = [place for place in target.sockets if target.internal_remedy or place.host in target.cluster_ips]
-        if not target.internal_remedy and not self._is_taken(target.node_port):
+        first = target.sockets[0]
+        is_in_node_network = first.port == target.node_port and not is_local(first.host)
+        if not (target.internal_remedy or is_in_node_network or self._is_taken(target.node_port)):
             return None
         return next((Port(socket.IPPROTO_TCP, *place) for place in places if ":" not in place.host), None)
 
