@@ -59,7 +59,6 @@ def intercept(
     workload, user = find_workload(context, name, container, runtimes), User.current()
     # Arguments may contain secrets, and everyone who may read the pod sees this.
     description = f"{PurePath(command[0]).name} on the host {socket.gethostname()} (ctl intercept, pid {os.getpid()})"
-    gets_traffic = partial(rules.gets_traffic, declared=workload.ports, requested=requested)
     runtimes.become_root()
     _exit_with_parent()
     program = Program(command, user)
@@ -67,7 +66,8 @@ def intercept(
     session = Session(workload, runtimes, program)
     replica = session.take_over(timeout_s)
     cli.echo(f"{workload.name} is served by {command[0]} on this host", err=True)
-    return session.run(replica, gets_traffic)
+    gets_traffic = partial(rules.gets_traffic, declared=workload.ports, requested=requested)
+    return session.run(replica, partial(gets_traffic, is_host_network=replica.is_host_network))
 
 
 def _exit_with_parent() -> None:

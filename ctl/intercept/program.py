@@ -117,9 +117,11 @@ def _run_child(parent: socket.socket, command: Sequence[str], user: User) -> NoR
 
 
 def _receive(parent: socket.socket, size: int) -> bytes:
-    data = parent.recv(size, socket.MSG_WAITALL)
-    if len(data) < size:
-        raise EOFError
+    data = b""
+    while len(data) < size:
+        if not (part := parent.recv(size - len(data))):
+            raise EOFError
+        data += part
     return data
 
 

@@ -82,7 +82,9 @@ def protected_by(target: str, own_paths: Iterable[str]) -> str:
     return ""
 
 
-def gets_traffic(port: Port, declared: Collection[ServicePort], requested: Collection[ServicePort]) -> bool:
+def gets_traffic(
+    port: Port, declared: Collection[ServicePort], requested: Collection[ServicePort], is_host_network: bool = False
+) -> bool:
     """Whether the workload's traffic goes to a port on which the program listens only on localhost.
 
     ``declared`` are the ports of the workload, and ``requested`` those that the user has added.
@@ -91,7 +93,7 @@ def gets_traffic(port: Port, declared: Collection[ServicePort], requested: Colle
         return True
     if port.protocol == IPPROTO_TCP and port.number in DEBUGGER_PORTS:
         return False
-    if declared or requested:
+    if declared or requested or is_host_network:  # in the host's network, other hosts would reach the port
         return (port.protocol, port.number) in declared
     return port.number < FIRST_EPHEMERAL  # as a Compose service may, it declares none
 

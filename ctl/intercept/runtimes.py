@@ -10,7 +10,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.intercept.rules import why_not_owner
 from knarr.ctl.lib.errors import fail, unreachable
 from knarr.linux import procfs
-from knarr.linux.constants import CLONE_NEWUSER
+from knarr.linux.constants import CLONE_NEWUSER, SO_PEERCRED
 from knarr.linux.paths import Held
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import pods_pb2
@@ -78,7 +78,7 @@ def _peer_of(endpoint: str) -> tuple[int, int | None]:
             return 0, None
         except OSError as err:
             fail(unreachable(endpoint, err.strerror))
-        pid, uid, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+        pid, uid, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, SO_PEERCRED, 12))
     return pid, uid
 
 

@@ -1,0 +1,64 @@
+"""What ``ctl dev --local`` builds and deploys for its service."""
+
+from pathlib import Path
+
+import pytest
+
+from knarr.ctl.dev.plan.local import choose, without_build
+from knarr.ctl.dev.project.application import Application, load_application
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.watch.rules import rules_of
+
+DOCKERFILE = """
+FROM base AS common
+ENV A=1
+FROM base AS tools
+ENV B=2
+FROM common
+COPY --from=tools /x /x
+RUN false
+EXPOSE 80
+USER node
+"""
+DEPLOYMENT = """
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: api}
+spec:
+  selector: {matchLabels: {app: api}}
+  template:
+    metadata: {labels: {app: api}}
+    spec: {containers: [{name: proxy, image: "envoy:1"}, {name: main, image: api}], initContainers: %s}
+"""
+
+
+def load(directory: Path, monkeypatch: pytest.MonkeyPatch, name: str, text: str, **selection: object) -> Application:
+    monkeypatch.chdir(directory)
+    (directory / "Dockerfile").write_text(DOCKERFILE)
+    (directory / name).write_text(text)
+    return load_application(Selection(**selection), directory, set())
+
+
+def test_the_last_build_is_used_and_nothing_is_watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    application = load(tmp_path, monkeypatch, "compose.yaml", "services: {api: {build: .}}")
+    project = without_build(application, "api", lambda image: "api:earlier", tmp_path).project
+    assert (project.image_of("api"), "build" in project.services["api"]) == ("api:earlier", False)
+    assert rules_of(project, print) == []
+    with pytest.raises(CtlError, match="the application has api"):
+        choose(application, "web")
+
+
+def test_a_placeholder_has_only_the_declarations(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    application = load(tmp_path, monkeypatch, "compose.yaml", "services: {api: {build: .}}")
+    service = without_build(application, "api", lambda image: "", tmp_path / "idle").project.services["api"]
+    assert service["build"]["dockerfile_inline"].splitlines()[3:] == ["ENV A=1", "EXPOSE 80", "USER 1000"]
+
+
+@pytest.mark.parametrize(("init", "is_shared"), [("[]", False), ("[{name: migrate, image: api}]", True)])
+def test_an_image_that_another_container_runs_is_still_built(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, init: str, is_shared: bool
+) -> None:
+    application = load(tmp_path, monkeypatch, "app.yaml", DEPLOYMENT % init, files=["app.yaml"], images=["api"])
+    choice = choose(application, "api")
+    assert (choice.container, bool(choice.service), choice.is_shared) == ("main", True, is_shared)
