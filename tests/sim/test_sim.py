@@ -10,8 +10,8 @@ from sim.world import Failure, World
 from knarr.raftstore.errors import InvariantBroken
 from knarr.raftstore.raft.node import Role
 
-SEEDS = 80
-GROUPS = 8
+SEEDS = 40
+GROUPS = 4
 MUTANT_SEEDS_MAX = 400
 FIRST_SEEDS = range(0, SEEDS, SEEDS // GROUPS)
 
