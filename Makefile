@@ -15,7 +15,7 @@ help:
 	@echo 'make demo        install everything and run the demo'
 	@echo 'make check       lint and test the files that changed since main, or FILE=..., in about a minute'
 	@echo 'make test        test every package, in about 5 minutes; without root, some tests are skipped'
-	@echo 'make test-rest   install system packages, and run the other tests of CI, in about 25 minutes (root)'
+	@echo 'make test-rest   install system packages, and run the other tests of CI, in about 35 minutes (root)'
 	@echo 'make test-races  repeat make test in random order beside busy processes; takes PART=rest, ROUNDS= and SEED='
 	@echo 'make test-fresh  run make test in a minimal Debian root that has never run it (root)'
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
@@ -72,10 +72,15 @@ test-races: $(VENV)/tests $(if $(filter rest,$(PART)),judges)
 test-fresh: judges
 	@$(BIN)/python -m tests.fresh
 
+# An emulated CPU is slow, so the guest compiles nothing and packs no Python. With knarr's plugin, pytest would compile
+# each module of knarr again to rewrite its assertions. Collecting on the host caches those that it does rewrite.
+GUEST_PYTEST := env KNARR_TEST_NO_PYTHON_IMAGE=1 $(BIN)/python -m pytest --timeout 900 \
+	--disable-plugin-autoload -p pytest_asyncio.plugin -p pytest_timeout -p xdist.plugin \
+	tests/contract/cri/test_cgroup2.py tests/contract/cri/test_container.py::test_out_of_memory_is_reported \
+	tests/contract/kubelet/test_cpu_weights.py -k 'not containerd and not busy_pods'
 test-cgroup2: $(VENV)/tests judges
-	$(BIN)/python -m tests.guest --seconds 1800 -- $(BIN)/python -m pytest --timeout 900 \
-		tests/contract/cri/test_cgroup2.py tests/contract/cri/test_container.py::test_out_of_memory_is_reported \
-		tests/contract/kubelet/test_cpu_weights.py -k 'not containerd and not busy_pods'
+	@$(GUEST_PYTEST) --collect-only -qq
+	$(BIN)/python -m tests.guest --seconds 1800 -- $(GUEST_PYTEST)
 
 # K is an expression for pytest's -k, such as K=test_why or K='guest and cgroup2'. See docs/internals/conventions.md.
 K ?=
