@@ -122,7 +122,7 @@ SECTIONS = {
     "Set up and maintain": {
         "env": ("knarr.ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
         "completion": ("knarr.ctl.client.completion:completion", "Print the shell's completion script"),
-        "trust": ("knarr.ctl.admin.trust:trust", "Trust the CA of local HTTPS names in browsers and on this host"),
+        "trust": ("knarr.ctl.admin.trust:trust", "Let browsers and this host trust the local HTTPS names"),
         "backup": ("knarr.ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
         "upgrade": ("knarr.ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
         "version": ("knarr.ctl.verbs.version:version", "Print the versions of ctl and of the server"),
