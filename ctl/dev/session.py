@@ -25,7 +25,7 @@ from knarr.ctl.dev.targets.engine.target import Engine
 from knarr.ctl.dev.targets.existing import find_engine, presence_on_pods
 from knarr.ctl.dev.targets.origin import Origin, image_owner
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
-from knarr.ctl.dev.targets.pods.target import Cluster
+from knarr.ctl.dev.targets.pods.target import PodTarget
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.project import Project
@@ -82,7 +82,7 @@ def develop(
             run_blocking(objects.ensure_namespace(origin.namespace))  # for the status
         target = Engine(context, client, resources, replace(request, project_name=name), loop)
     else:
-        target = Cluster(context, objects, request, loop)
+        target = PodTarget(context, objects, request, loop)
     loop.extension = target.extension
     loop.on_prune = target.remove_unused_images
     dashboard = Dashboard(WebStatus(client, objects.project, origin.namespace), about, loop, target, not local)

@@ -325,7 +325,7 @@ def _group(text: str, *commands: cli.Command) -> cli.Group:
 kind = cli.Group(
     """Create and delete named clusters, with kind's commands, flags and configuration file.
 
-    After eval "$(ctl env --kind)", scripts that call kind run these commands.
+    Start with 'ctl kind create cluster'. After eval "$(ctl env --kind)", scripts that call kind run these commands.
     """,
     {
         "create": _group("Create a cluster.", create_cluster),

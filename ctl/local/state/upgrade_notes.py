@@ -181,6 +181,11 @@ NOTES = (
         "after a new clone or a move to another file system, 'ctl dev' stops and prints the --take-over command",
     ),
     Note(
+        "Certificates are verified as in Go",
+        _has_cluster,
+        "the certificate of a webhook, a registry or your own etcd needs a subject alternative name",
+    ),
+    Note(
         "Mounted Secrets and tokens are in memory",
         _has_cluster,
         "a pod that ran during the upgrade keeps its files on disk until it is recreated or the cluster is stopped",

@@ -38,7 +38,7 @@ from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import run_blocking
 
 
-class Cluster:
+class PodTarget:
     """A ``Target``."""
 
     def __init__(self, context: Context, objects: Objects, request: Request, loop: Loop) -> None:
