@@ -221,6 +221,7 @@ def test_the_program_gets_all_traffic_until_ctl_is_killed(project: Directory) ->
     assert sorted(writers) == [["pod", "host", "pod"], ["pod", "pod"]]
 
 
+@pytest.mark.long
 def test_a_crashing_workload_can_be_intercepted_and_scaled_and_deleted(project: Directory) -> None:
     apply(project, deployment(command=["missing"]), service(), client_pod())
     until(lambda: "CrashLoopBackOff" in ctl(project, "get pods"), "the back-off", TIMEOUT_S)
@@ -246,8 +247,7 @@ services:
   client:
     image: tools
     pull_policy: never
-    command: [python3, -c, "import signal; signal.sigwait([15])"]
-    init: true
+    command: [python3, -c, "import os, signal; signal.signal(15, lambda *_: os._exit(0)); signal.pause()"]
     depends_on: {api: {condition: service_healthy}}
 volumes: {data: {}}
 """

@@ -140,13 +140,17 @@ def test_nodes_inspector_holds_a_request(project: Directory) -> None:
     ):
 
         def enter(line: str, expected: str) -> None:
-            prompts = session.read_text().count("debug> ") if line else -1
-            editor.stdin.write(line)
-            until(lambda: session.exists() and session.read_text().count("debug> ") > prompts, "a prompt", TIMEOUT_S)
-            until(lambda: expected in session.read_text(), expected, TIMEOUT_S)
+            """The debugger drops input that arrives while it is busy, so the line is repeated."""
 
-        enter("", "ok")
-        enter("setBreakpoint('app.js', 3)\n", "")
+            def has_responded() -> bool:
+                is_done = session.exists() and expected in session.read_text()
+                editor.stdin.write("" if is_done else line)
+                return is_done
+
+            until(has_responded, expected, TIMEOUT_S)
+
+        enter("", "debug> ")
+        editor.stdin.write("setBreakpoint('app.js', 3)\n")
         enter("breakpoints\n", "#0")
         with request_from_pod(project) as client:
             enter("", "break in")
@@ -169,7 +173,7 @@ def test_the_tutorial_leads_to_a_breakpoint(host: Host) -> None:
             if "--down" in command:
                 first_terminal.close()
             if "--local" in command:
-                output = first_terminal.enter_context(directory.running(command))
+                output = first_terminal.enter_context(directory.running(f"env -u PYTHONWARNINGS {command}"))
                 for line in shown.splitlines():
                     output.expect(re.escape(line))
                 continue
