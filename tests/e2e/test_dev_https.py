@@ -140,7 +140,7 @@ def test_chromium_and_curl_accept_the_urls_between_trust_and_its_undo(host: Host
     directory, flags = project(host, "trusted", "web", 8503), "" if host.is_root else "--only=browsers"
     system_store = "ls -A /etc/ssl/certs /usr/local/share/ca-certificates; md5sum /etc/ssl/certs/ca-certificates.crt"
     if host.is_root:
-        directory.sh("update-ca-certificates")  # the private mount hides this machine's additions
+        directory.sh("update-ca-certificates --fresh")  # the private mount hides this machine's additions
     before = directory.sh(system_store)
     directory.sh(f"ctl trust {flags} && ctl down --purge && ctl up && ctl image from-host python3 --tag tools")
     with directory.running("ctl dev") as output:
