@@ -64,6 +64,12 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
     return build_response(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), mismatches[:5], steps)
 
 
+def _is_releasing(pod: core.Pod, claim: core.PersistentVolumeClaim, cluster: ClusterView) -> bool:
+    """Whether a pod is stopping, or may be about to: its controller may have been deleted together with the claim."""
+    may_follow = bool(pod.metadata.ownerReferences) and progress.is_stopping(claim, cluster)
+    return may_follow or progress.is_stopping(pod, cluster)
+
+
 def _users_of(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> list[core.Pod]:
     return [pod for pod in cluster.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(pod)]
 
@@ -163,7 +169,7 @@ def why_generic(obj: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain an object of any kind from what all kinds have: deletion, conditions and events."""
     name = f"{kind_name(obj)} {obj.metadata.name}"
     users = _users_of(obj, cluster) if isinstance(obj, core.PersistentVolumeClaim) and meta.is_deleting(obj) else []
-    if users and all(progress.is_stopping(pod, cluster) for pod in users):
+    if users and all(_is_releasing(pod, obj, cluster) for pod in users):
         return progress.report(obj, f"is being deleted, and is waiting for {object_arg(users[0])} to stop")
     if meta.is_deleting(obj):
         finalizers = join_names(list(obj.metadata.finalizers))

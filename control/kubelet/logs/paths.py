@@ -34,7 +34,7 @@ def link_log(logs: Path, name: str, log: str) -> None:
     with contextlib.suppress(OSError):
         if not link.is_symlink():
             link.parent.mkdir(parents=True, exist_ok=True)
-            link.symlink_to(log if logs == POD_LOGS else os.path.relpath(log, link.parent))
+            link.symlink_to(log if logs == Path(POD_LOGS) else os.path.relpath(log, link.parent))
 
 
 def remove_logs(logs: Iterable[Path], uid: str) -> None:

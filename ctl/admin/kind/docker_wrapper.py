@@ -80,7 +80,7 @@ def run(docker: str, words: Sequence[str]) -> int:
 
 
 def _run_docker(docker: str, words: Sequence[str]) -> NoReturn:
-    os.execv(docker, [docker, *words])
+    os.execve(docker, [docker, *words], os.environ)
 
 
 def _lacks_network(docker: str) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from knarr.control.client import Client as Cluster
+from knarr.control.client import Client as ApiClient
 from knarr.control.insight.docker_subject import Container as Inspected
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker import why
@@ -70,7 +70,7 @@ def report_failure(service: EngineService, problem: str, advice: str = "") -> No
 class Reporter:
     """Updates the records of services from their containers. The methods raise CtlError."""
 
-    def __init__(self, context: Context, client: Client, cluster: Cluster) -> None:
+    def __init__(self, context: Context, client: Client, cluster: ApiClient) -> None:
         self._client = client
         self._https = HttpsNames(context, cluster)
         self._plain_urls: dict[str, list[str]] = {}

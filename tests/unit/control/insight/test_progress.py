@@ -125,6 +125,16 @@ def test_a_claim_waits_in_vain_for_a_pod_that_bypasses_the_scheduler(explain: Ex
     assert ("nodeName bypasses" in explain(objects, 1, name).summary) == (mode == "WaitForFirstConsumer")
 
 
+@pytest.mark.parametrize(
+    ("owner", "age_s", "is_problem"), [("ReplicaSet", 1, False), ("ReplicaSet", 30, True), ("", 1, True)]
+)
+def test_a_deleted_claim_waits_for_the_garbage_collector_to_delete_its_pod(explain, owner, age_s, is_problem) -> None:
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    claim = new(manifest("PersistentVolumeClaim", "data"), deletionTimestamp=NOW, finalizers=["a.test/protection"])
+    user = new(manifest("Pod", "db", spec={"containers": [{"name": "db"}], "volumes": volumes}), owner)
+    assert explain([claim, user], age_s, "persistentvolumeclaims/data").is_problem == is_problem
+
+
 def test_a_probe_command_that_is_still_refused_is_told_the_open_ports(explain: Explain) -> None:
     unready = pod(RUNNING)
     unready["spec"]["containers"][0]["readinessProbe"] = {"exec": {"command": ["wget", "localhost"]}}
