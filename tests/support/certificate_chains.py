@@ -316,6 +316,10 @@ TRAITS: dict[str, Callable[[Chain], Any]] = {
     ),
     **{f"for {name}": _extend("leaf", NAMES, names(name)) for name in LEAF_NAMES},
     **{f"by address, for {name}": _all(_by_address, _extend("leaf", NAMES, names(name))) for name in LEAF_NAMES[-4:]},
+    "malformed name below other constraints": _all(
+        _extend("leaf", NAMES, names(f"DNS:{HOST}", "DNS:absolute.")),
+        _extend("root", CONSTRAINTS, subtrees(0xA1, "DN:other")),
+    ),
     "required policy is present": _all(
         REQUIRE_POLICY, _extend("ca", POLICIES, policies(ANY_POLICY)), _extend("leaf", POLICIES, policies("1.2.3"))
     ),

@@ -33,6 +33,7 @@ class Certificate:
     intermediates_max: int | None = None
     has_signing_usage = True
     names: tuple[Name, ...] = ()
+    has_name_constraints = False
     permitted: tuple[Name, ...] = ()
     excluded: tuple[Name, ...] = ()
     purposes: frozenset[str] = frozenset()
@@ -136,6 +137,7 @@ class Certificate:
         excluded = [_first_child(subtree) for subtree in subtrees.get(der.EXPLICIT + 1, ())]
         if not permitted and not excluded:
             raise ValueError("empty name constraints")
+        self.has_name_constraints = True
         self.permitted = _read_names(permitted, address_sizes=(8, 32))
         self.excluded = _read_names(excluded, address_sizes=(8, 32))
         return all(name.tag in NAME_TYPES for name in (*permitted, *excluded))

@@ -33,9 +33,11 @@ def describe_names(certificate: Certificate) -> str:
 
 def check_constraints(certificate: Certificate, ca: Certificate) -> None:
     """Raises ValueError if the CA's constraints forbid any name of the certificate (RFC 5280, section 4.2.1.10)."""
-    if not ca.permitted and not ca.excluded:
+    if not ca.has_name_constraints:
         return
     for type_, name in certificate.names:
+        if type_ == DNS and name and b"" in name.split(b"."):
+            raise ValueError(f"the name {name.decode()!r} is malformed, and a CA has name constraints")
         permitted = [subtree for other, subtree in ca.permitted if other == type_]
         excluded = [subtree for other, subtree in ca.excluded if other == type_]
         is_permitted = any(_is_within(type_, name, subtree) for subtree in permitted)

@@ -20,13 +20,14 @@ from support.waiting import until
 
 pytestmark = [pytest.mark.needs("kube-apiserver"), pytest.mark.timeout(1800)]
 
-REFUSED_BY_OPENSSL = ("RSA 1024", "only encipherment", "for any purpose")
-"""Go accepts a client that sends such a certificate."""
+REFUSED_BY_OPENSSL = ("RSA 1024", "only encipherment", "for any purpose", "ca: unknown critical extension")
+"""Go accepts a client that sends such a certificate; the last one only if its chain does not need it."""
 MALFORMED = ("negative serial", "critical key identifier", "secp256k1")
 """kube-apiserver does not start if such a certificate is among the CAs of clients."""
 RULE = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}
 COMMON = ("plain", "named as its CA", "named as its CA, and forged", "rotated root", "intermediate is trusted")
 COMMON += ("only a common name", "by address", "leaf: SHA1", "leaf: expired", "leaf: for servers", "ca: not a CA")
+COMMON += ("malformed name below other constraints",)
 ALL = pytest.param(tuple(TRAITS), 400, marks=pytest.mark.long, id="all")
 
 
