@@ -82,11 +82,14 @@ def main(directory: Path, owner: int, options: Options, images: str) -> None:
 
 def _check_node_specs(options: Options) -> Options:
     """The options with normalized node specs. The owner cannot do this, because it must not import ``control``."""
-    from knarr.ctl.local.state.node_specs import check_numbers, normalize
+    from knarr.ctl.local.state.node_specs import check_numbers, normalize, spec_of
 
     try:
         specs = [normalize(text) for text in options.node_specs]
         check_numbers(specs, options.nodes)
+        for spec in (spec_of(specs, number) for number in range(1, options.nodes + 1)):
+            if spec.name or spec.mounts or spec.ports or spec.pods_max:
+                raise ValueError("a test cluster takes only cpu, memory, label and taint")
     except ValueError as err:
         raise CtlError(f"invalid node spec: {err}") from err
     return replace(options, node_specs=specs)

@@ -38,10 +38,10 @@ nodes:
 SECOND = """\
 kind: Cluster
 apiVersion: kind.x-k8s.io/v1alpha4
-name: a-second-cluster-with-a-long-name
+name: a-second-cluster-whose-name-is-almost-too-long
 nodes: [{role: control-plane, extraPortMappings: [{containerPort: 30080, hostPort: 8081}]}]
 """
-SECOND_NAME = "a-second-cluster-with-a-long-name"
+SECOND_NAME = "a-second-cluster-whose-name-is-almost-too-long"
 
 
 class Host(Computer):

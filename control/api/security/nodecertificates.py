@@ -42,8 +42,10 @@ def request_for(
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.serialization import Encoding
 
+    from knarr.rpc.common_names import common_name
+
     names = [x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, GROUP)]
-    subject = x509.Name([*names, x509.NameAttribute(x509.NameOID.COMMON_NAME, PREFIX + node)])
+    subject = x509.Name([*names, common_name(PREFIX + node)])
     builder = x509.CertificateSigningRequestBuilder().subject_name(subject)
     if hosts:
         alternative = x509.SubjectAlternativeName([host_name(host) for host in hosts])
@@ -63,7 +65,9 @@ def self_signed(
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, PREFIX + node)])
+    from knarr.rpc.common_names import common_name
+
+    name = x509.Name([common_name(PREFIX + node)])
     builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
     builder = builder.serial_number(x509.random_serial_number()).not_valid_before(begin).not_valid_after(end)
     builder = builder.add_extension(x509.SubjectAlternativeName([host_name(host) for host in hosts]), critical=False)

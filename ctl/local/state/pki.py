@@ -22,6 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER, STORE_CA, STORE_CLIENT
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.ctl.local.state.settings import Settings
+from knarr.rpc.common_names import common_name
 from knarr.storage.files import replace_file
 
 CA_LIFETIME = timedelta(days=3650)
@@ -309,7 +310,7 @@ def _builder(
 
 def _subject(identity: Identity) -> x509.Name:
     attributes = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, identity.group)] if identity.group else []
-    return x509.Name([*attributes, x509.NameAttribute(NameOID.COMMON_NAME, identity.user)])
+    return x509.Name([*attributes, common_name(identity.user)])
 
 
 def _names(hosts: Sequence[str]) -> list[x509.GeneralName]:

@@ -10,12 +10,15 @@ from knarr.control.kubelet.decisions.state import POD_UID
 from knarr.control.kubelet.housekeeping.signals import SignalReader
 from knarr.control.kubelet.node.machine import parse_capacity, read_machine, with_capacity
 from knarr.control.kubelet.node.nodestatus import Identity, node_allocatable
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.node_marks import update_marks
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.node_specs import NodeSpec, normalize, spec_of
 from knarr.ctl.local.state.resolution import check, resolve_settings
 from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.testkit.keeper import _check_node_specs
+from knarr.ctl.testkit.options import Options
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -94,3 +97,9 @@ async def test_only_its_pods_use_the_memory_of_a_node_with_a_size(tmp_path: Path
     await gauge.measure_pods()
     level = gauge.read()["memory.available"]
     assert (level.available, level.capacity) == (28 << 20, 128 << 20)
+
+
+@pytest.mark.parametrize("text", ["2:name=a", "mount=/a:/b", "1:port=80:80", "max-pods=3"])
+def test_a_test_cluster_refuses_the_keys_that_it_would_ignore(text: str) -> None:
+    with pytest.raises(CtlError, match="takes only cpu, memory, label and taint"):
+        _check_node_specs(Options(2, False, [text], ""))
