@@ -17,6 +17,7 @@ MEMORY_BYTES_MIN = 128 << 20
 """The kubelet evicts pods when less than 100Mi is available, so a smaller node could run none."""
 CAPACITY_MAX = 1 << 50
 NODE_NAME = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*"
+NODE_NAME_RULE = 'lower case letters, digits, "-" and ".", with at most 63 characters between dots'
 FORMS = (
     "cpu=N, memory=SIZE, label=KEY=VALUE, taint=KEY[=VALUE]:EFFECT, name=NAME, max-pods=N, "
     "mount=HOST_PATH:NODE_PATH[:ro] or port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp]"
@@ -116,7 +117,7 @@ def _add(spec: NodeSpec, pairs: str) -> None:
 def check_node_name(text: str) -> str:
     """Return ``text`` if a node can have this name. Raises ValueError."""
     if not re.fullmatch(NODE_NAME, text):
-        raise ValueError(f'node name "{text}" is not an RFC 1123 name: lower case letters, digits, "-" and "."')
+        raise ValueError(f'node name "{text}" is not an RFC 1123 name: {NODE_NAME_RULE}')
     return text
 
 

@@ -27,7 +27,7 @@ from knarr.control.api.support.unsupported import BALANCE, BALANCING_POLICIES, G
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 from knarr.proxy.planning.balancer import Policy
-from knarr.proxy.planning.services import POLICY_ANNOTATION
+from knarr.proxy.planning.services import POLICY_ANNOTATION, policy_of
 
 ROOT = Path(__file__).resolve().parents[4]
 BODIES = ("core.v1.Binding", "policy.v1.Eviction", "authentication.v1.TokenRequest", "autoscaling.v1.Scale")
@@ -244,7 +244,8 @@ def test_the_proxies_read_the_supported_annotations() -> None:
         strings()
     ) == set()
     assert set(ingress_annotations.BACKEND_PROTOCOLS) == {"HTTP", *PROTOCOLS}
-    assert (BALANCE, set(BALANCING_POLICIES)) == (POLICY_ANNOTATION, {policy.value for policy in Policy})
+    requested = (core.Service(metadata={"annotations": {POLICY_ANNOTATION: policy.value}}) for policy in Policy)
+    assert (BALANCE, set(BALANCING_POLICIES)) == (POLICY_ANNOTATION, {policy_of(item).value for item in requested})
 
 
 @pytest.mark.parametrize(
