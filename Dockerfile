@@ -1,4 +1,4 @@
-# An image with knarr. docs/guides/ci.md says what its containers can do with which rights.
+# An image with knarr. docs/test/ci.md says what its containers can do with which rights.
 #
 #     docker build -t knarr .                      # or: ctl image build -t knarr .
 #     docker run -d --privileged --name knarr knarr

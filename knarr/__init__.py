@@ -1,7 +1,7 @@
 """knarr, a container cluster: the public Python API, and the code that all its packages share.
 
 ``Cluster`` runs a cluster for the duration of a ``with`` block; ``Client`` is a client for any cluster's API
-(docs/guides/python.md). ``TemporaryCluster`` and ``Namespace`` are the test kit (docs/guides/testing.md). All but the
+(docs/test/python.md). ``TemporaryCluster`` and ``Namespace`` are the test kit (docs/test/pytest.md). All but the
 client raise ``CtlError``. They are imported on first use, so that ``import knarr`` stays fast.
 """
 

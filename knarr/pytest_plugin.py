@@ -1,4 +1,4 @@
-"""The pytest plugin; see docs/guides/testing.md.
+"""The pytest plugin; see docs/test/pytest.md.
 
 | fixture | scope | value |
 | --- | --- | --- |

@@ -67,7 +67,7 @@ from_npm() {
 }
 
 from_apt
-# Node.js checks the .proto files: see docs/guides/grpc.md.
+# Node.js checks the .proto files: see docs/reference/grpc.md.
 [ -d "$venv/node/node_modules/@grpc/proto-loader" ] || from_npm --prefix "$venv/node" @grpc/grpc-js @grpc/proto-loader
 # Debian 12 has none of these.
 from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose

@@ -23,7 +23,7 @@ from knarr.ctl.main import ROOT
 from knarr.ctl.projects.compose import supported_keys as compose
 from knarr.ctl.projects.compose.project import RESOURCES
 
-PAGE = Path(__file__).parents[1] / "docs/compatibility.md"
+PAGE = Path(__file__).parents[1] / "docs/reference/compatibility.md"
 WIDTH = 120
 
 POD_DIFFERENCES = (
@@ -146,7 +146,7 @@ def _leniencies() -> Iterator[str]:
     yield paragraph("""
         The following works on knarr, and may fail on another cluster. When it happens, the cluster records a
         `NotPortable` event, or `ctl` prints `Warning: not portable`.
-        [The test kit reports both](guides/testing.md#what-passes-only-on-knarr).
+        [The test kit reports both](../test/pytest.md#what-passes-only-on-knarr).
     """)
     yield "```\nkubectl get events -A --field-selector reason=NotPortable\n```"
     yield table(("here", "elsewhere", "what to do"), (leniency.value for leniency in Leniency))
@@ -312,7 +312,7 @@ def gateway_api() -> Iterator[str]:
     yield "## Gateway API"
     yield paragraph("""
         A Gateway or a route with an unsupported field is not accepted, and its status names the field.
-        [gateway.md](guides/gateway.md#what-is-not-supported) lists the unsupported fields and kinds, and their effect.
+        [gateway.md](../run/gateway.md#what-is-not-supported) lists the unsupported fields and kinds, and their effect.
     """)
 
 

@@ -53,7 +53,7 @@ def python_page() -> str:
     parts = [
         "# Python API",
         NOTICE,
-        "The guides for [tests](../guides/testing.md) and [programs](../guides/python.md) have examples.",
+        "The guides for [tests](../test/pytest.md) and [programs](../test/python.md) have examples.",
     ]
     for module_name, names in PUBLIC.items():
         module = pkgutil.resolve_name(module_name)

@@ -1,4 +1,4 @@
-"""Selects a command's cluster when several config files define one. docs/guides/kubectl.md describes the rule.
+"""Selects a command's cluster when several config files define one. docs/run/kubectl.md describes the rule.
 
 A cluster in kubectl's files is used only if ``ctl up`` added it, or if the user specifies its context. Otherwise an
 inherited $KUBECONFIG could point a program that is unaware of these files at another cluster.

@@ -40,7 +40,7 @@ def _begin(context: Context, ansi: str | None, progress: str | None, parallel: s
 compose = cli.Group(
     """Run the services of a compose.yaml on this node, with docker compose's commands.
 
-    The flags below must precede the command. See docs/guides/compose.md for details.
+    The flags below must precede the command. See docs/run/compose.md for details.
     """,
     {
         "up": "knarr.ctl.compose.up_command:up",

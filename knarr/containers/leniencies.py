@@ -1,7 +1,7 @@
 """Where knarr is more lenient than Kubernetes, so that what works here may fail on another cluster.
 
 A component that applies one of these records a Warning event with ``REASON``, and ``ctl`` prints a line that starts
-with ``WARNING``. The test kit reports both, and docs/compatibility.md is generated from this module.
+with ``WARNING``. The test kit reports both, and docs/reference/compatibility.md is generated from this module.
 """
 
 from enum import Enum
@@ -116,7 +116,7 @@ UNREPORTED = (
     "Pods run an image of the test kit's `build` whatever their `imagePullPolicy` is.",
     "If the kernel retries a pod's connection, this is reported only when the backend also refuses the proxy.",
     "A Gateway reaches its backends whatever their network policies are. `ctl why` reports this for a route.",
-    "Nodes and the role `view` have [more permissions](guides/security.md#differences-from-kubernetes), and envtest's"
-    " [default roles need no aggregation](guides/operators.md#differences-from-kube-apiserver).",
+    "Nodes and the role `view` have [more permissions](../operate/security.md#differences-from-kubernetes), and"
+    " envtest's [default roles need no aggregation](../test/envtest.md#differences-from-kube-apiserver).",
 )
 """The leniencies that cause no event. Most apply all the time, whether or not an application depends on them."""

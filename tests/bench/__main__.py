@@ -48,7 +48,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="how often knarr and the peer alternate (%(default)s)")
     parser.add_argument("--seconds", type=float, default=2, help="length of one load (%(default)s)")
     mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--write", action="store_true", help="update docs/benchmarks.md and the README's figures")
+    mode.add_argument("--write", action="store_true", help="update benchmarks.md and the README's figures")
     mode.add_argument("--against", metavar="COMMIT", help="take this commit of knarr as the peer")
     mode.add_argument("--pickle", type=Path, help=argparse.SUPPRESS)  # how a round of --against returns its result
     options = parser.parse_args()
@@ -114,8 +114,8 @@ def measure(name: str, rounds: int, seconds: float) -> Section:
 
 
 def write(section: Section, flags: str) -> None:
-    """Put a section into docs/benchmarks.md, and update the README's table from that page."""
-    figures, readme = ROOT / "docs/benchmarks.md", ROOT / "README.md"
+    """Put a section into docs/reference/benchmarks.md, and update the README's table from that page."""
+    figures, readme = ROOT / "docs/reference/benchmarks.md", ROOT / "README.md"
     figures.write_text(page.with_section(figures.read_text(), section, flags, machine(), SECTIONS))
     readme.write_text(page.with_headlines(readme.read_text(), figures.read_text()))
 

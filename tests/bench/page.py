@@ -1,4 +1,4 @@
-"""The text of docs/benchmarks.md, and the README's table, which is derived from it. Pure."""
+"""The text of docs/reference/benchmarks.md, and the README's table, which is derived from it. Pure."""
 
 import re
 import textwrap
@@ -11,13 +11,13 @@ INTRODUCTION = """# Benchmarks
 
 `python -m tests.bench --write` generates this page, as root; do not edit it. Each section compares knarr with the
 program that does the same job (the peer): both run alternately, with the same client.
-[tests/bench](../tests/bench/README.md) lists the programs that it needs.
+[tests/bench](../../tests/bench/README.md) lists the programs that it needs.
 
 Hardware: {machine}
 
 Clients and servers share these cores. Figures and ratios are medians of the rounds, and the range of the rounds' ratios
 follows in parentheses. Above 1 knarr is better, a **bold** ratio favors the peer, and a range that includes 1 is a tie.
-[speed.md](internals/speed.md#what-limits-knarr) has the reasons.
+[speed.md](../internals/speed.md#what-limits-knarr) has the reasons.
 """
 COMMAND = "`python -m tests.bench "
 README_TABLE = re.compile(

@@ -104,7 +104,7 @@ def run(rounds: int, seconds: float) -> Section:
         "which returns when the image is unpacked; skopeo copies to an OCI layout, which umoci unpacks. The files are "
         "in the page cache. The build has ten steps after FROM, two of them RUN; buildah runs with `--layers`, overlay "
         "and chroot isolation. Commands are timed from start to exit. knarr syncs what it stores before it responds "
-        "([durability](reference/durability.md#the-price)); the peers have their default settings."
+        "([durability](durability.md#the-price)); the peers have their default settings."
     )
     return Section(NAME, "Images", facts=facts, rows=_rows(samples))
 

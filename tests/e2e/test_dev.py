@@ -1,4 +1,4 @@
-"""``ctl dev`` and ``ctl compose watch``, and the commands of docs/tutorials/first-app.md, with and without root.
+"""``ctl dev`` and ``ctl compose watch``, and the commands of docs/start/first-app.md, with and without root.
 
 Each host has its own network, so the ports of the tutorial are free.
 """
@@ -138,7 +138,7 @@ def app(host: Host, request: pytest.FixtureRequest) -> Directory:
 
 
 def test_the_tutorial_does_what_it_shows(host: Host) -> None:
-    text = (PROJECT / "docs/tutorials/first-app.md").read_text()
+    text = (PROJECT / "docs/start/first-app.md").read_text()
     blocks = re.findall(r"^```console\n(.*?)^```$", text, re.M | re.S)
     first, *steps = [part.splitlines() for block in blocks for part in re.split(r"^\$ ", block, flags=re.M)[1:]]
     directory = Directory(host, Path(Directory(host, PROJECT).sh(f"{first[0]} && pwd").strip()))
@@ -361,7 +361,7 @@ def test_checkouts_run_their_own_builds_and_remove_their_images(app: Directory) 
 @pytest.mark.long
 @pytest.mark.needs("helm")
 def test_the_guide_to_charts_does_what_it_shows(host: Host) -> None:
-    text = (PROJECT / "docs/guides/charts.md").read_text()
+    text = (PROJECT / "docs/develop/charts.md").read_text()
     first, *steps = steps_of(text)
     Directory(host, host.home).sh(f"ctl up && {first.command}")
     directory = Directory(host, host.home / "hello")

@@ -15,7 +15,7 @@ from support.manual_pages import FILE, Shell, check_page
 from support.rootless_host import PROJECT
 from support.waiting import until
 
-GUIDES = PROJECT / "docs/guides"
+DOCS = PROJECT / "docs"
 pytestmark, host, project = [*test_dev.pytestmark, pytest.mark.long], test_dev.host, test_dev_compose.project
 
 DEBUG_CLIENT = """
@@ -50,7 +50,7 @@ print(frame["source"]["path"], receive("evaluate")["result"])
 
 def save_files(directory: Directory, page: str) -> str:
     """Save the files that a guide shows, and return its text."""
-    text = (GUIDES / page).read_text()
+    text = (DOCS / page).read_text()
     for content, name in FILE.findall(text):
         directory.save(name, content)
     return text
@@ -60,7 +60,7 @@ def test_debuggers_attach_to_programs_that_wait_for_them(project: Directory) -> 
     debugpy = pytest.importorskip("debugpy")
     if not shutil.which("node"):
         pytest.skip("needs node")
-    text = save_files(project, "debug.md").replace("${workspaceFolder}", str(project.path))
+    text = save_files(project, "develop/debug.md").replace("${workspaceFolder}", str(project.path))
     python, node = json.loads(re.findall(r"```json\n(.*?)```", text, re.S)[0])
     project.save("api/Dockerfile", "FROM compose-tools\nCOPY . /app\nENV PYTHONPATH=/app\n")
     project.save("api/main.py", "answer = 6 * 7\nprint(answer)\n")
@@ -94,14 +94,14 @@ def shell_in(directory: Directory) -> Shell:
 def test_user_1000_writes_to_a_bind_mount(project: Directory) -> None:
     if project.host.is_root:
         pytest.skip("does not apply: the guide is for clusters without root")
-    save_files(project, "bind-mounts.md")
+    save_files(project, "operate/bind-mounts.md")
     project.sh("ctl image tag compose-tools python:host && mkdir data")
     assert "Permission denied" in project.sh("ctl compose run --rm app", check=False)
     project.sh("chmod g+w data && ctl up")
     with project.running(f"env APP_USER=1000:0 ctl dev -n {project.path.name}") as output:
         output.expect("deployment/app has completed")
     assert project.sh("cat data/file && rm -rf data") == "written\n"
-    check_page(shell_in(project), GUIDES / "bind-mounts.md")
+    check_page(shell_in(project), DOCS / "operate/bind-mounts.md")
     assert not (project.path / "data").exists()
     project.sh(f"ctl compose down && ctl dev --down -n {project.path.name}")
 
@@ -128,7 +128,7 @@ def test_uninstalling_leaves_nothing(project: Directory) -> None:
     with project.running(f"ctl dev -n {project.path.name}") as output:
         output.expect("deployment/app is ready")
     assert processes()
-    check_page(shell_in(project), GUIDES / "uninstall.md")
+    check_page(shell_in(project), DOCS / "operate/uninstall.md")
     until(lambda: not processes(), "all processes to exit", TIMEOUT_S)
     assert not re.search("knarr|br-|docker", kernel_state())
     assert not (computer.directory / "s").exists()

@@ -11,7 +11,7 @@ import pytest
 from support.manual_pages import Shell, check_page
 from support.rootless_host import PROJECT, Computer
 
-GUIDES = PROJECT / "docs" / "guides"
+DOCS = PROJECT / "docs"
 pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
@@ -62,13 +62,13 @@ def require(*programs: str) -> None:
     "name", ["ingress", "storage", "network-policies", pytest.param("autoscaling", marks=pytest.mark.long)]
 )
 def test_a_guide_does_what_it_shows(shell: Shell, name: str) -> None:
-    check_page(shell, GUIDES / f"{name}.md")
+    check_page(shell, DOCS / f"run/{name}.md")
 
 
 @pytest.mark.long
 def test_helm_tilt_and_dev_containers(shell: Shell) -> None:
     require("docker", "helm", "kubectl", "tilt", "devcontainer")
-    check_page(Shell(shell.directory, shell.state_dir, [*shell.prefix, "DO_NOT_TRACK=1"]), GUIDES / "tools.md")
+    check_page(Shell(shell.directory, shell.state_dir, [*shell.prefix, "DO_NOT_TRACK=1"]), DOCS / "develop/tools.md")
 
 
 @pytest.mark.long
@@ -92,7 +92,7 @@ def test_an_image_and_a_volume_move_from_another_engine(shell: Shell) -> None:
             f"ctl image save kubia:v1 | {other} image load && {other} image tag kubia:v1 app:v1",
             f"{other} container run --name app -v data:/data --entrypoint python3 app:v1 -c {shlex.quote(write)}",
         )
-        check_page(Shell(shell.directory, shell.state_dir, shell.prefix, docker), GUIDES / "migrate.md")
+        check_page(Shell(shell.directory, shell.state_dir, shell.prefix, docker), DOCS / "start/migrate.md")
         assert run(shell, f"ctl container exec app python3 -c {shlex.quote(read)}") == ["timber 33"]
     finally:
         shell.run([f"{other} down --purge"])

@@ -190,7 +190,7 @@ def test_app(knarr_env):
 def test_a_project_with_an_older_protobuf_uses_the_fixture_of_a_tool(directory: Path, tool, tmp_path: Path) -> None:
     environment = Environment(directory, "older-protobuf")
     environment.install("pytest", "protobuf<5")
-    page = (PROJECT / "docs/guides/testing.md").read_text()
+    page = (PROJECT / "docs/test/pytest.md").read_text()
     conftest = next(code for code in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "pytest-path" in code)
     (tmp_path / "conftest.py").write_text(conftest)
     (tmp_path / "protos").mkdir()

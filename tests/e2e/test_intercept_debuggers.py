@@ -19,7 +19,7 @@ from support.waiting import until
 pytestmark = [*test_intercept.pytestmark, pytest.mark.long]
 host, project = test_intercept.host, test_intercept.project
 
-GUIDE = (PROJECT / "docs/guides/debug.md").read_text()
+GUIDE = (PROJECT / "docs/develop/debug.md").read_text()
 CONFIGURATIONS = {item["name"]: item for item in json.loads(re.findall(r"```jsonc\n(.*?)```", GUIDE, re.S)[0])}
 EDITOR = """
 import itertools, json, socket, sys
@@ -162,7 +162,7 @@ def test_nodes_inspector_holds_a_request(project: Directory) -> None:
 
 @pytest.mark.needs("chromium", "certutil")
 def test_the_tutorial_leads_to_a_breakpoint(host: Host) -> None:
-    text = (PROJECT / "docs/tutorials/breakpoint.md").read_text()
+    text = (PROJECT / "docs/develop/breakpoint.md").read_text()
     (configuration,) = json.loads(re.findall(r"```json\n(.*?)```", text, re.S)[0])["configurations"]
     first, *others = steps(text)
     Directory(host, host.home).sh(first.command)

@@ -1,4 +1,4 @@
-"""An unprivileged user runs the examples of docs/guides/testing.md, and tests that fail or are interrupted."""
+"""An unprivileged user runs the examples of docs/test/pytest.md, and tests that fail or are interrupted."""
 
 import os
 import re
@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.needs("newuidmap"),
 ]
 
-GUIDE = (PROJECT / "docs/guides/testing.md").read_text()
+GUIDE = (PROJECT / "docs/test/pytest.md").read_text()
 APP_TEST, _, OPERATOR_TEST, SCRIPT = re.findall(r"^```python\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
 PYTEST_COMMAND, CTL_COMMAND = re.findall(r"^```\n(\w.*)\n```", GUIDE, re.MULTILINE)
 FILES = {

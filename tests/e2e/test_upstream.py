@@ -184,7 +184,7 @@ def test_another_ingress_class_is_served_after_the_command_in_the_warning(home: 
 
 @pytest.mark.parametrize("name", ["ingress", "storage", "network-policies"])
 def test_a_guide_does_what_it_shows(home: Home, name: str) -> None:
-    home.follow(f"docs/guides/{name}.md")
+    home.follow(f"docs/run/{name}.md")
 
 
 def test_a_deleted_claim_frees_its_volume(home: Home) -> None:
@@ -296,7 +296,7 @@ def test_the_fixture_runs_a_suite_on_that_version(home: Home, flag: str) -> None
 
 @pytest.mark.long
 def test_a_copy_of_a_test_cluster_has_its_version_and_its_volume(home: Home) -> None:
-    write_files(PROJECT / "docs/guides/storage.md", home.path)  # make test-long omits the test of that guide
+    write_files(PROJECT / "docs/run/storage.md", home.path)  # make test-long omits the test of that guide
     home.save("prepare.sh", 'ctl apply -f db.yaml && ctl rollout status statefulset/db && ctl exec db-0 -- "$@"')
     write, read = "open('/data/cargo', 'w').write('timber')", "print(open('/data/cargo').read())"
     home.sh(f'ctl test-cluster --kubernetes {home.programs} --save saved -- sh prepare.sh python3 -c "{write}"')

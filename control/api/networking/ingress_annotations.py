@@ -40,7 +40,7 @@ SUPPORTED = {
     f"{NGINX}auth-secret-type": "`auth-file`, or `auth-map` for a Secret with one key per user",
     f"{NGINX}auth-realm": "the realm that clients are shown",
 }
-"""The annotations that the proxies implement, with their descriptions in docs/compatibility.md."""
+"""The annotations that the proxies implement, with their descriptions in docs/reference/compatibility.md."""
 EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
 """These characters make a path a regular expression, if the ingress enables regular expressions."""
 BACKEND_PROTOCOLS = ("HTTP", "HTTPS", "GRPC", "GRPCS")

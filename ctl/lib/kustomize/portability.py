@@ -14,7 +14,7 @@ from knarr.ctl.lib.parsing import cli
 
 
 class Difference(Enum):
-    """What kustomize does, and the remedy. docs/compatibility.md lists these."""
+    """What kustomize does, and the remedy. docs/reference/compatibility.md lists these."""
 
     PROTOCOL = "ignores the patch of a port if only one of the two has a protocol", "set it in both"
     MERGE_KEY = "drops list items whose merge key is missing or repeated", "give each item its own"

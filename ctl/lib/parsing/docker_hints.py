@@ -13,7 +13,7 @@ _IMAGES = "build history import load login logout prune pull push save tag"
 _CONTAINERS = (
     "commit export inspect kill network pause port ps rename restart rm start stats stop unpause update volume"
 )
-_CLUSTERS = "a cluster replaces it: see docs/guides/from-docker.md for each command"
+_CLUSTERS = "a cluster replaces it: see docs/run/docker.md for each command"
 _ONE_BUILDER = "there is one builder, in the node's runtime: use 'ctl image build'"
 COMMANDS: dict[str, str] = {
     **{name: f"use 'ctl image {name}'" for name in _IMAGES.split()},

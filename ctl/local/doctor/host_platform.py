@@ -11,7 +11,7 @@ from knarr.linux.host_profiles import SOURCES, unload_command
 
 CONTAINER_REMEDY = (
     "start the container with --privileged, or as a user other than root with --security-opt seccomp=unconfined "
-    "--security-opt apparmor=unconfined --security-opt systempaths=unconfined (docs/guides/ci.md)"
+    "--security-opt apparmor=unconfined --security-opt systempaths=unconfined (docs/test/ci.md)"
 )
 APPARMOR_SYSCTL = "kernel.apparmor_restrict_unprivileged_userns"
 HOMES = ("/home", "/var/home", "/root", "/var/roothome")

@@ -60,7 +60,7 @@ def fetch_config(api: ClusterApi) -> KubeadmConfig:
             if name != PROXY:
                 raise LocalClusterError(
                     f"this token cannot read the cluster's join configuration ({err}): if the cluster was created by "
-                    "neither 'ctl up' nor kubeadm, start the kubelet yourself: see docs/guides/other-clusters.md"
+                    "neither 'ctl up' nor kubeadm, start the kubelet yourself: see docs/operate/other-clusters.md"
                 ) from err
     return read(config_maps)
 

@@ -1,4 +1,4 @@
-"""docs/guides/machines.md, step by step: hosts with two interfaces change addresses, fail and are replaced."""
+"""docs/operate/hosts.md, step by step: hosts with two interfaces change addresses, fail and are replaced."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

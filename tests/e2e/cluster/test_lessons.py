@@ -23,7 +23,7 @@ from knarr.ctl.local.state.layout import Layout
 pytestmark = pytest.mark.timeout(400)
 LEARN = Path(__file__).resolve().parents[3] / "docs" / "learn"
 LESSONS = sorted(LEARN.glob("[0-9]*.md"))
-TOUR = LEARN.parent / "tutorials" / "tour.md"
+TOUR = LEARN.parent / "start" / "tour.md"
 CLEANUP = ["ctl down --purge", "ctl lab down"]
 IN_A_LAB = ("14", "15")
 """These lessons take minutes, so only ``make test-long`` runs them."""

@@ -387,7 +387,7 @@ def test_names_of_existing_objects_are_completed(cluster: Any, web: str) -> None
 def test_the_programs_in_the_docs_run(cluster: Any, tmp_path: Path, language: str, program: str) -> None:
     root = Path(__file__).resolve().parents[3]
     match = re.search(
-        rf"^```{language}\n(.*?)^```$", (root / "docs/guides/grpc.md").read_text(), re.MULTILINE | re.DOTALL
+        rf"^```{language}\n(.*?)^```$", (root / "docs/reference/grpc.md").read_text(), re.MULTILINE | re.DOTALL
     )
     assert match is not None
     (tmp_path / "program").write_text(match[1])

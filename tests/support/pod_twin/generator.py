@@ -1,7 +1,7 @@
 """Generates pods from the fields that the kubelet implements, and what happens to them next. Pure.
 
 A pod's outcome must not depend on timing. So only init containers write to shared volumes, and a container that will be
-killed prints nothing. The fields of "Supported with a difference" in docs/compatibility.md are not generated.
+killed prints nothing. The fields of "Supported with a difference" in docs/reference/compatibility.md are not generated.
 """
 
 import base64

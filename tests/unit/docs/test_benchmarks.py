@@ -1,4 +1,4 @@
-"""docs/benchmarks.md is generated section by section, and the README's figures come from it."""
+"""docs/reference/benchmarks.md is generated section by section, and the README's figures come from it."""
 
 import subprocess
 from dataclasses import replace
@@ -75,7 +75,7 @@ def test_the_readme_shows_the_figures_of_the_page() -> None:
 
 
 def test_the_readme_agrees_with_the_page() -> None:
-    readme, figures = (ROOT / "README.md").read_text(), (ROOT / "docs/benchmarks.md").read_text()
+    readme, figures = (ROOT / "README.md").read_text(), (ROOT / "docs/reference/benchmarks.md").read_text()
     assert readme == page.with_headlines(readme, figures)
 
 

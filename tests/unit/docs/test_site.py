@@ -19,7 +19,7 @@ sys.stdout.write(runpy.run_path("tools/generate_reference.py")["PAGES"][sys.argv
 
 def test_the_compatibility_page_is_current() -> None:
     expected = runpy.run_path(str(ROOT / "tools/generate_compatibility.py"))["render"]()
-    assert (DOCS / "compatibility.md").read_text() == expected, "run: make docs"
+    assert (DOCS / "reference/compatibility.md").read_text() == expected, "run: make docs"
 
 
 @pytest.mark.parametrize("page", ["ctl.md", "python-api.md"])

@@ -33,7 +33,7 @@ def test_released_names_exist(module: str, names: str) -> None:
 
 
 def test_a_cluster_keeps_its_methods() -> None:
-    page = (ROOT / "docs/guides/python.md").read_text()
+    page = (ROOT / "docs/test/python.md").read_text()
     released = "cut heal kill start pause resume ctl run get client kubeconfig up close"
     assert [name for name in released.split() if not hasattr(knarr.Cluster, name)] == []
     assert all(f"`{name}(" in page for name in released.split()[:6])
@@ -42,7 +42,7 @@ def test_a_cluster_keeps_its_methods() -> None:
 
 
 def test_the_public_names_are_documented() -> None:
-    page = (ROOT / "docs/guides/python.md").read_text()
+    page = (ROOT / "docs/test/python.md").read_text()
     assert all(f"| `{name}` |" in page for name in knarr.__all__)
     assert set(knarr.__all__) <= set(dir(knarr))
     with pytest.raises(AttributeError, match="'knarr' has no attribute 'Clutser'"):

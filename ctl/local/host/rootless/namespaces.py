@@ -367,7 +367,7 @@ def print_limitations(layout: Layout, emulates_ids: bool = True) -> None:
     if not layout.rootless.exists():
         return
     record = read_record(layout)
-    lines = ["This cluster runs without root, in its own network (docs/guides/rootless.md)."]
+    lines = ["This cluster runs without root, in its own network (docs/operate/rootless.md)."]
     lines.append(
         f"Load balancers are published on localhost. Privileged ports are shifted by {SHIFT}: "
         f"port 80 is published as {SHIFT + 80}."

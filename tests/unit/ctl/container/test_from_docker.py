@@ -1,4 +1,4 @@
-"""docs/guides/from-docker.md gives the equivalent of every docker command, and names only ctl commands that exist."""
+"""docs/run/docker.md gives the equivalent of every docker command, and names only ctl commands that exist."""
 
 import re
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 from knarr.ctl.lib.parsing.cli import Group
 from knarr.ctl.main import ROOT
 
-PAGE = Path(__file__).parents[4] / "docs/guides/from-docker.md"
+PAGE = Path(__file__).parents[4] / "docs/run/docker.md"
 
 # docker's command line reference, release 28.
 DOCKER = """

@@ -219,7 +219,7 @@ def test_where_files_are_synced(name, sync, expected):
 
 
 def test_the_example_of_the_guide():
-    guide = (Path(__file__).parents[4] / "docs/guides/skaffold.md").read_text()
+    guide = (Path(__file__).parents[4] / "docs/develop/skaffold.md").read_text()
     example = guide.partition("```yaml\n")[2].partition("```")[0]
     plan = plan_of({"skaffold.yaml": example, "deploy/web.dockerfile": "", "k8s/web.yaml": pod("web")})
     assert (plan["messages"], plan["deploy"][0]["images"], plan["forward"][0]["localPort"]) == ([], ["web:dev"], "8080")
