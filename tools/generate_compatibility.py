@@ -4,7 +4,7 @@ To add a section, write a function that yields its blocks of Markdown, and list 
 """
 
 import textwrap
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
@@ -25,6 +25,7 @@ from knarr.ctl.projects.compose.project import RESOURCES
 
 PAGE = Path(__file__).parents[1] / "docs/reference/compatibility.md"
 WIDTH = 120
+KEYS_PER_ROW = 8
 
 POD_DIFFERENCES = (
     "Most steps are faster, and a start that fails is retried at least every 10 s.",
@@ -242,24 +243,38 @@ def builds() -> Iterator[str]:
     yield table(("input", "what happens"), rows)
 
 
-def _compose_gaps(support: compose.Support, section: str) -> list[str]:
-    """The keys of a section that cause a warning, each as short as possible."""
+def _compose_gaps(support: compose.Support, section: str) -> dict[str, Iterable[str]]:
+    """The keys of a section that cause a warning, each as short as possible, with the values that cause none."""
     supported = support.supported(section)
-    groups, gaps = compose.groups_of(tuple(supported)), []
+    groups = compose.groups_of(tuple(supported))
+    gaps: dict[str, Iterable[str]] = {}
     for key in sorted(compose.keys_of_section(section)):
         if supported.get(key):
-            gaps.append(f"`{key}` (except {', '.join(supported[key])})")
+            gaps[key] = supported[key]
+        elif support is compose.UP and key in compose.REFUSED:
+            continue
         elif key not in supported and key not in groups and key.rpartition(".")[0] in groups:
-            gaps += [f"`{key}`"] if support is not compose.UP or key not in compose.REFUSED else []
+            gaps[key] = ()
     return gaps
+
+
+def _compose_rows(support: compose.Support, section: str) -> Iterator[tuple[str, str]]:
+    """The keys of a section that cause a warning, grouped by their parent, and at most ``KEYS_PER_ROW`` in a row."""
+    by_parent: dict[str, list[str]] = defaultdict(list)
+    for key, exceptions in _compose_gaps(support, section).items():
+        parent, _, name = f"{section}.{key}".rpartition(".")
+        by_parent[parent].append(f"`{name}` (except {', '.join(exceptions)})" if exceptions else f"`{name}`")
+    for parent, keys in sorted(by_parent.items()):
+        for start in range(0, len(keys), KEYS_PER_ROW):
+            yield f"`{parent}`", ", ".join(keys[start : start + KEYS_PER_ROW])
 
 
 def compose_keys() -> Iterator[str]:
     """The keys of a Compose file, for ``up`` and ``convert``."""
 
     def gaps_of(support: compose.Support) -> str:
-        rows = ((f"`{section}`", _compose_gaps(support, section)) for section in ("services", *RESOURCES))
-        return table(("section", "keys"), ((section, ", ".join(keys)) for section, keys in rows if keys))
+        rows = [row for section in ("services", *RESOURCES) for row in _compose_rows(support, section)]
+        return table(("below", "keys"), rows)
 
     yield "## Compose"
     yield paragraph(f"""
@@ -325,12 +340,13 @@ SECTIONS: tuple[Callable[[], Iterator[str]], ...] = (
 def render() -> str:
     """The text of the page."""
     head = (
-        "# Compatibility: what is not supported",
+        "# Unsupported fields, options and keys",
         "<!-- Generated from the tables in the code. Do not edit; run: python tools/generate_compatibility.py -->",
         paragraph("""
             Input is implemented, refused, or accepted with a warning that names it. Unsupported input that
             restricts access or protects data fails closed: the request is refused, or the workload does not start.
-            This page lists what is not implemented, and what happens then.
+            This page lists what is not implemented, and what happens then. [differences.md](differences.md) leads to
+            the other differences.
         """),
     )
     return "\n\n".join((*head, *(block for section in SECTIONS for block in section()))) + "\n"

@@ -116,7 +116,7 @@ UNREPORTED = (
     "Pods run an image of the test kit's `build` whatever their `imagePullPolicy` is.",
     "If the kernel retries a pod's connection, this is reported only when the backend also refuses the proxy.",
     "A Gateway reaches its backends whatever their network policies are. `ctl why` reports this for a route.",
-    "Nodes and the role `view` have [more permissions](../operate/security.md#differences-from-kubernetes), and"
+    "Nodes and the role `view` have [more permissions](differences.md#authorization), and"
     " envtest's [default roles need no aggregation](../test/envtest.md#differences-from-kube-apiserver).",
 )
 """The leniencies that cause no event. Most apply all the time, whether or not an application depends on them."""

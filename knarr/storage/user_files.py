@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 # The fast paths of ctl use this module, and do not import pathlib.
 
 BYTES_MAX = 64 << 20
-"""The default limit. docs/run/kubectl.md states it."""
+"""The default limit. docs/reference/settings.md states it."""
 
 _drained_pipes: dict[tuple[int, int, int], bytes] = {}
 

@@ -1,7 +1,7 @@
 """The node authorizer: a node may read what its own pods need, and nothing that belongs to other pods.
 
-It authorizes verbs; ``noderestriction.py`` then checks the objects that a node writes. docs/operate/security.md gives
-the reason for each permission that Kubernetes' nodes do not have.
+It authorizes verbs; ``noderestriction.py`` then checks the objects that a node writes. docs/reference/differences.md
+gives the reason for each permission that Kubernetes' nodes do not have.
 Source: Kubernetes' reference "Using Node Authorization".
 """
 

@@ -105,5 +105,5 @@ def test_both_programs_have_the_same_effect(programs, tmp_path, record_property,
 
 
 def test_the_guide_has_each_accepted_difference():
-    guide = " ".join((Path(__file__).parents[3] / "docs/run/compose.md").read_text().split())
+    guide = " ".join((Path(__file__).parents[3] / "docs/reference/differences.md").read_text().split())
     assert [words for words in DOCUMENTED if words not in guide] == []

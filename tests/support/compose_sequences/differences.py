@@ -1,4 +1,4 @@
-"""Recognizes the differences from docker compose that docs/run/compose.md lists."""
+"""Recognizes the differences from docker compose that docs/reference/differences.md lists."""
 
 import re
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The permissions that knarr adds to Kubernetes' API server. docs/operate/security.md gives their reasons."""
+"""The permissions that knarr adds to Kubernetes' API server. docs/reference/differences.md gives their reasons."""
 
 import pytest
 from support.watch_caches import NODE, feed_of, make
