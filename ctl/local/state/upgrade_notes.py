@@ -1,4 +1,4 @@
-"""What users must know after an upgrade. docs/operate/upgrading.md has a row with the title of each note.
+"""What users must know after an upgrade. docs/upgrading.md has a row with the title of each note.
 
 The state directory records the titles that are no longer due: those of the version that created it, and those that
 were printed or did not apply. So each note appears once, on the hosts that it concerns, and titles must not change.
@@ -208,7 +208,7 @@ def report_after(layout: Layout, report: Callable[[str], None]) -> Iterator[None
     due = [note for note in new if note.applies(layout)]
     yield
     if due:
-        report("This version has changes that may affect you (details: docs/operate/upgrading.md):")
+        report("This version has changes that may affect you (details: docs/upgrading.md):")
     for note in due:
         report(f"- {note.title}: {note.advice}.")
     if new:

@@ -54,5 +54,5 @@ def test_notes_remain_pending_after_a_failed_upgrade(tmp_path):
 
 
 def test_the_manual_has_a_row_for_each_note():
-    manual = (Path(__file__).parents[3] / "docs/operate/upgrading.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/upgrading.md").read_text()
     assert [note.title for note in upgrade_notes.NOTES if f"| {note.title} |" not in manual] == []
