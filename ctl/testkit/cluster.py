@@ -20,7 +20,7 @@ from knarr.ctl.client.context import RUNTIME_CHOICES
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.testkit.keeper import KEEP, POLL_S, READY, STATE, STOP, WARNINGS
+from knarr.ctl.testkit.keeper import CHECKED, KEEP, POLL_S, READY, STATE, STOP, WARNINGS
 from knarr.ctl.testkit.namespace import Namespace
 from knarr.ctl.testkit.options import Options, resolve_options
 from knarr.ctl.testkit.portability import recorded_leniencies
@@ -124,7 +124,7 @@ class TemporaryCluster:
             fcntl.flock(result, fcntl.LOCK_SH)
             text = result.read() or self._keeper_log.read_text()
         if text != READY:
-            is_about_host = self.containers and not self._snapshot and "node spec" not in text
+            is_about_host = self.containers and not self._snapshot and (self._directory / CHECKED).exists()
             hint = f"\n{WITHOUT_CONTAINERS}" if is_about_host else ""
             raise CtlError(f"the test cluster did not start: {text}{hint}")
         for warning in (self._directory / WARNINGS).read_text().splitlines():

@@ -38,6 +38,8 @@ STATE = "state"
 """The name of the cluster's state directory in DIRECTORY."""
 WARNINGS = "warnings"
 """The file in DIRECTORY with the warnings of a successful start, a line each."""
+CHECKED = "checked"
+"""The file in DIRECTORY that exists once the options have proved valid."""
 POLL_S = 0.05
 
 
@@ -60,6 +62,7 @@ def main(directory: Path, owner: int, options: Options, images: str) -> None:
             options = _check_node_specs(options)
             if options.snapshot:
                 verify_snapshot(Path(options.snapshot), read_metadata(Path(options.snapshot)), Path(images))
+            (directory / CHECKED).touch()
             if options.containers:
                 stack.enter_context(_with_containers(layout, options, Path(images), warnings.append))
             elif options.kubernetes_dir:

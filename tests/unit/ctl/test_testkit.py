@@ -131,6 +131,13 @@ def test_docker_host_is_set_only_if_the_cluster_has_an_engine(
     assert os.environ["DOCKER_HOST"] == "unix:///own/docker.sock"
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+def test_an_invalid_option_is_not_blamed_on_the_host() -> None:
+    with pytest.raises(CtlError, match="invalid node spec") as raised, TemporaryCluster(node_specs=["cpu=many"]):
+        pass
+    assert "without containers" not in str(raised.value)
+
+
 def test_the_plugin_and_the_helpers_load_little() -> None:
     program = """if True:
         import sys, pytest
