@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.urls.model import NotReady, Target, Url
+from knarr.ctl.client.urls.model import NeedsPortForwardError, NotReady, Target, Url
 from knarr.ctl.client.urls.reach import Shell, Unreachable, is_local
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -83,7 +83,7 @@ async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Resu
         except Unreachable as err:
             if target.internal_remedy and not (err.is_refused or shell.can_open(target)):
                 text = f"{name} has only a cluster IP, which this shell cannot reach. {target.internal_remedy}"
-                raise CtlError(text) from err
+                raise NeedsPortForwardError(text) from err
             if every or not urls:
                 problems.append(f"is not reachable from this shell: {err}")
         if not every and urls and urls[-1].is_sufficient:

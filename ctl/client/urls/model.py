@@ -4,6 +4,8 @@ import shlex
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from knarr.ctl.lib.errors import CtlError
+
 DEFAULT_PORTS = {"http": 80, "https": 443}
 OTHER_SCHEMES = {
     5432: "postgresql",
@@ -30,6 +32,10 @@ SCHEME_ALIASES = {"postgres": "postgresql", "mariadb": "mysql", "mongo": "mongod
 
 class NotReady(Exception):
     """The object has no URL yet. The message follows the object's name in a sentence."""
+
+
+class NeedsPortForwardError(CtlError):
+    """This shell can reach a Service only through ``ctl port-forward``, so waiting does not help."""
 
 
 class Socket(NamedTuple):

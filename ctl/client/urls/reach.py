@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.ctl.client.urls.model import Socket, Target, Url
-from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.client.urls.model import NeedsPortForwardError, Socket, Target, Url
 from knarr.ctl.local.host.port_forwarder import service_ports
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port, is_loopback
 from knarr.ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
@@ -65,7 +64,7 @@ class Shell:
         if self._report_dir is None or (port := self._cluster_port(target)) is None or not self.can_open(target):
             return
         if not service_ports.request(self._report_dir, port):
-            raise CtlError(
+            raise NeedsPortForwardError(
                 f"ports are already open for {service_ports.REQUESTS_MAX} Service ports, which is the limit. Delete "
                 f"Services that you no longer need. {target.internal_remedy}"
             )

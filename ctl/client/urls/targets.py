@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 
 from knarr.control.api import meta
 from knarr.control.insight import gatewayapi
-from knarr.ctl.client.urls.model import DEFAULT_PORTS, NotReady, Socket, Target, scheme_of
+from knarr.ctl.client.urls.model import DEFAULT_PORTS, NeedsPortForwardError, NotReady, Socket, Target, scheme_of
 from knarr.ctl.client.urls.published import HOST_PORTS
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import ANY
@@ -86,7 +86,7 @@ def service_targets(service: Service, nodes: Sequence[str], is_local: bool = Tru
         "http://127.0.0.1:8080"
     )
     if spec.clusterIP == "None":
-        raise CtlError(f"{name} is headless, so it has no address. {remedy}")
+        raise NeedsPortForwardError(f"{name} is headless, so it has no address. {remedy}")
     addresses = [*_external_addresses(service), *spec.externalIPs]
     is_internal = not addresses and spec.type not in ("LoadBalancer", "NodePort")
     targets, on_host = [], _host_addresses(service) if is_local else {}

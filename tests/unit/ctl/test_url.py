@@ -21,7 +21,7 @@ from knarr.control.api.kinds import by_name
 from knarr.control.api.serialization.custom_objects import content_of, set_content
 from knarr.control.insight import gatewayapi
 from knarr.ctl.client.urls import lookup, reach, summary, targets
-from knarr.ctl.client.urls.model import NotReady, Socket, Target, Url
+from knarr.ctl.client.urls.model import NeedsPortForwardError, NotReady, Socket, Target, Url
 from knarr.ctl.client.urls.reach import Shell, Unreachable, local_addresses
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.ports import have_same_listener
@@ -103,8 +103,9 @@ def test_the_sockets_of_a_service() -> None:
     assert list(map(str, target.sockets)) == ["10.98.0.1:9000", "192.0.2.1:30001", "10.96.0.7:9000"]
     assert target.scheme == "https" and not target.is_provisional and not target.internal_remedy
     for spec in ({"clusterIP": "None"}, {"type": "ExternalName"}, {"ports": ports[:1]}):
-        with pytest.raises(CtlError):
+        with pytest.raises(CtlError) as raised:
             targets.service_targets(service(**spec), ())
+        assert isinstance(raised.value, NeedsPortForwardError) == ("clusterIP" in spec)
 
 
 def test_an_ingress_that_redirects_has_only_https() -> None:

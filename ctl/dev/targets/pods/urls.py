@@ -10,6 +10,7 @@ from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.lookup import object_urls
+from knarr.ctl.client.urls.model import NeedsPortForwardError
 from knarr.ctl.dev.plan.exposure import ROUTES, exposed_objects
 from knarr.ctl.dev.plan.https_names import web_ports
 from knarr.ctl.dev.project.documents import Key, key_of
@@ -94,11 +95,12 @@ class Urls:
         except (CtlError, errors.NotFound) as err:
             if is_explained:
                 self._unannounced[key] = None  # the cause is known: wait for it to end
-            elif now > deadline or "port-forward" in str(err):
+            elif isinstance(err, NeedsPortForwardError):  # it will never have a URL
+                report_progress(f"Warning: {err}")
+                del self._unannounced[key]
+            elif now > deadline:
                 report_progress(f"Warning: {err}")
                 self._unannounced[key] = math.inf  # keep trying, without another warning
-                if "port-forward" in str(err):  # it will never have a URL
-                    del self._unannounced[key]
             return
         if problems and key.kind in ROUTES:  # a route has its URL before its backends have endpoints
             if is_explained and not health.has_ready:
