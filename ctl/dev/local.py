@@ -10,7 +10,6 @@
 import os
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -22,9 +21,12 @@ from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import PLACEHOLDER
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.lib.defaults import INTERCEPT_LOST_CODE, INTERCEPT_PARENT_VARIABLE
+from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.images import draft_name
 from knarr.ctl.projects.watch.loop import Loop
+from knarr.storage.files import replace_file
 
 
 class LocalService:
@@ -39,17 +41,15 @@ class LocalService:
     @contextmanager
     def attached(self) -> Iterator[None]:
         """Call the other methods during the block. The program has exited afterwards."""
-        with tempfile.TemporaryDirectory(prefix="knarr-placeholder-") as directory:
-            self._build_context = Path(directory)
-            (self._build_context / "idle").write_bytes(idle_program())
-            try:
-                yield
-            finally:
-                if self._process is not None:
-                    self._process.terminate()
-                    self._process.wait()
-                if self._has_placeholder and not self._is_over:
-                    report_progress(f"{self._name} has never been built, so nothing serves it until 'ctl dev' has.")
+        self._build_context = _placeholder_context()
+        try:
+            yield
+        finally:
+            if self._process is not None:
+                self._process.terminate()
+                self._process.wait()
+            if self._has_placeholder and not self._is_over:
+                report_progress(f"{self._name} has never been built, so nothing serves it until 'ctl dev' has.")
 
     @property
     def running(self) -> str:
@@ -93,3 +93,16 @@ class LocalService:
         argv = [sys.executable, "-P", "-m", "knarr.ctl", *flags, "intercept", "--timeout=0", *arguments]
         variables = os.environ | {INTERCEPT_PARENT_VARIABLE: str(os.getpid())}
         self._process = subprocess.Popen([*argv, "--", *self._command], env=variables)
+
+
+def _placeholder_context() -> Path:
+    """The build context of every placeholder. It is in the cache, so that a killed command leaves no directory."""
+    directory = user_cache() / "placeholder"
+    path, program = directory / "idle", idle_program()
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        if not path.exists() or path.read_bytes() != program:  # a write would make other edit loops build again
+            replace_file(path, program)
+    except OSError as err:
+        raise CtlError(f"cannot write to {directory}: {err.strerror}; XDG_CACHE_HOME chooses another cache") from err
+    return directory
