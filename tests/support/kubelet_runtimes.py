@@ -16,6 +16,7 @@ from support.waiting import until_async
 
 IMAGE = "localhost/knarr-kubelet-test:1"
 CGROUP_ROOT = f"/knarr_test_{os.getpid()}"
+CHUNK_BYTES = 1 << 20
 
 
 def spawn(command: list[str], log: Path) -> "subprocess.Popen[bytes]":
@@ -109,7 +110,9 @@ async def load(runtime: RuntimeProcess, image: Path) -> None:
     from knarr.rpc.serving import open_channel
 
     async with open_channel(runtime.endpoint) as channel:
-        await images_pb2_grpc.ImagesStub(channel).Load(iter([images_pb2.Chunk(data=image.read_bytes())]))
+        with image.open("rb") as archive:
+            pieces = iter(lambda: archive.read(CHUNK_BYTES), b"")
+            await images_pb2_grpc.ImagesStub(channel).Load(images_pb2.Chunk(data=data) for data in pieces)
 
 
 async def _sweep(runtime: RuntimeProcess) -> None:
