@@ -145,8 +145,7 @@ def test_data_outlives_a_repeated_installation_and_an_upgrade_by_hand(chart):
     assert "deletionTimestamp" not in chart.kit.get("pvc/rows")["metadata"]
 
 
-@pytest.mark.long
-@BOTH_VERSIONS
+@mainly_with(4)
 def test_no_hook_replaces_an_object_of_the_user(chart):
     def secret(name, events):
         document = manifest("Secret", name, stringData={"key": "default"})
@@ -165,8 +164,7 @@ def test_no_hook_replaces_an_object_of_the_user(chart):
     assert [item["data"] for item in chart.kit.get("secrets")] == [{"key": "bWluZQ=="}] * 2
 
 
-@pytest.mark.long
-@BOTH_VERSIONS
+@mainly_with(3)
 def test_a_generated_password_lasts_as_long_as_the_data_and_a_copy_gets_neither(chart, capsys):
     def documents(host):
         data = {"password": "{{ $word := randAlpha 9 }}{{ $word }}", "url": "sql://u:{{ $word }}@" + host}

@@ -170,12 +170,13 @@ async def test_any_edits_end_like_a_fresh_deployment(project, seed):
     assert len(edited) == len(documents)
 
 
-@pytest.mark.long
 @pytest.mark.root
 @pytest.mark.timeout(1800)
 @pytest.mark.needs("newuidmap", "helm")
-@pytest.mark.parametrize("seed", [1, 2])
-@pytest.mark.parametrize("name", dev_projects.FORMATS)
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=() if name == "manifests" else pytest.mark.long) for name in dev_projects.FORMATS]
+)
 def test_whenever_it_says_ready_it_equals_a_fresh_deployment(host, name, seed):
     rng, application = random.Random(f"{name}{seed}"), dev_projects.Application(name)
     directory = test_dev.Directory(host, host.home / f"{name}{seed}")

@@ -245,7 +245,6 @@ def test_an_app_is_built_from_the_users_cache_and_failures_and_leniencies_are_re
         assert leniency.value[0] in output, output
 
 
-@pytest.mark.long
 def test_the_example_and_the_fixture_knarr_cluster(project: Project) -> None:
     files = {path.name: path.read_text() for path in (PROJECT / "examples/pytest").glob("*.*")}
     own = "def test_nodes(knarr_cluster):\n    assert len(knarr_cluster.get('nodes')['items']) == 3\n"

@@ -10,10 +10,12 @@ ORDER = ("chaos", "e2e", "sim", "contract")
 LONGEST = (
     "e2e/test_dev_charts.py",
     "e2e/test_dev_compose.py",
+    "e2e/test_dev_convergence.py",
     "contract/kubelet",
     "contract/engine/test_compose.py",
     "e2e/container",
     # These have the marker "serial", and so run in a phase of their own.
+    "e2e/cluster/test_lessons.py",
     "e2e/test_upstream.py",
     "e2e/test_rootless.py",
     "e2e/cluster/test_machines.py",

@@ -118,7 +118,6 @@ def test_undo_reverts_the_last_command_even_if_another_server_handled_it(machine
     b.ctl("create", "configmap", "later")
 
 
-@pytest.mark.long
 def test_a_control_plane_that_is_cut_off_refuses_writes_and_heals(planes: list[Machine]) -> None:
     a, b, c = planes
     make_leader(b, a, c)

@@ -25,8 +25,6 @@ LEARN = Path(__file__).resolve().parents[3] / "docs" / "learn"
 LESSONS = sorted(LEARN.glob("[0-9]*.md"))
 TOUR = LEARN.parent / "start" / "tour.md"
 CLEANUP = ["ctl down --purge", "ctl lab down"]
-IN_CI = ("11", "12", "13")
-"""These lessons start a cluster of their own and remove it, so ``make test-long`` can run the others without them."""
 
 
 def download_crds(directory: Path) -> None:
@@ -65,11 +63,7 @@ def rootless_shell() -> Iterator[Shell]:
         instance.run(CLEANUP)
 
 
-@pytest.mark.parametrize(
-    "lesson",
-    [pytest.param(path, marks=() if path.name.startswith(IN_CI) else pytest.mark.long) for path in LESSONS],
-    ids=lambda path: path.stem,
-)
+@pytest.mark.parametrize("lesson", LESSONS, ids=lambda path: path.stem)
 def test_a_lesson_does_what_it_shows(shell: Shell, lesson: Path) -> None:
     check_page(shell, lesson, records=bool(os.environ.get("KNARR_RECORD")))
 
