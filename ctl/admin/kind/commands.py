@@ -75,7 +75,12 @@ def _info(text: str) -> None:
 
 
 def _name(flag: str | None) -> str:
-    return flag or os.environ.get(NAME_VARIABLE) or "kind"
+    return _requested_name(flag) or "kind"
+
+
+def _requested_name(flag: str | None) -> str:
+    """As in kind, even an empty flag overrides the variable."""
+    return os.environ.get(NAME_VARIABLE, "") if flag is None else flag
 
 
 def _quoted(names: Sequence[str]) -> str:
@@ -115,7 +120,7 @@ def create_cluster(
     output = lifecycle.Output(_info, _info if context.of_kind.get("verbosity") else lambda line: None)
     with _failing_as("failed to create cluster"):
         requested = config.parse(_read_config(file)) if file else config.Config()
-        config.complete(requested, name or os.environ.get(NAME_VARIABLE, ""), image)
+        config.complete(requested, _requested_name(name), image)
         lifecycle.create(requested, kubeconfig, retain, output)
     context_name = contexts.name_of(requested.name)
     _info(" ✓ Nodes are ready")
@@ -345,4 +350,5 @@ kind = cli.Group(
     },
     default_command=_without_command,
     begin=_begin,
+    is_program=True,
 )

@@ -223,12 +223,17 @@ class Group:
         parameters: Sequence[Parameter] = (),
         default_command: Command | None = None,
         begin: Function | None = None,
+        is_program: bool = False,
     ) -> None:
         """``text`` is the group's help; ``aliases`` are other names of its commands.
 
         ``default_command`` runs if the command line names none of the commands. The group has the options of
         ``default_command``. Otherwise ``begin`` gets the values of its own options, before a command runs.
+
+        ``is_program``: the group has the command line of another program, such as kind. The options of a command may
+        precede its name, and ctl's own options are unknown.
         """
+        self.is_program = is_program
         self.text, self.commands, self.aliases = text, commands, aliases or {}
         self.default_command, self.begin = default_command, begin
         self.parameters = default_command.parameters if default_command else parameters

@@ -67,6 +67,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
     """
     command: Any = root
     path: list[str] = []
+    inherited = root.parameters
     try:
         raw, rest = _split(root.parameters, words, options_first=True)
         context = context_of(**_values(root.parameters, raw, ()))
@@ -79,7 +80,11 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
             command = _find(command, rest[0], path)
             context.command_path = path
             options_first = isinstance(command, Group) or command.options_first
-            raw, rest = _split([*root.parameters, *command.parameters], rest[1:], options_first)
+            rest = rest[1:]
+            if isinstance(command, Group) and command.is_program:
+                inherited = ()
+                rest = _commands_first(command, rest)
+            raw, rest = _split([*inherited, *command.parameters], rest, options_first)
             for option in root.parameters:
                 if option in raw:
                     setattr(context, option.name, _value(option, raw[option]))
@@ -88,6 +93,24 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
         raise _with_hint(err, command, path) from None
     except HelpRequested:
         raise HelpRequested(*path) from None
+
+
+def _commands_first(group: Group, words: list[str]) -> list[str]:
+    """Move the names of the commands before all options, so that the last command reads these, as in Go's cobra."""
+    switches = {name for name, (_, value) in _names([HELP, *group.parameters]).items() if value is not None}
+    index = 0
+    while index < len(words) and words[index].startswith("-") and words[index] != "--":
+        word = words[index]
+        is_whole_name = "=" not in word and (word.startswith("--") or len(word) == 2)
+        # The command is not known yet, so each of its options is assumed to take a value.
+        index += 2 if is_whole_name and word not in switches else 1
+    command = group.find(words[index]) if index < len(words) else None
+    if command is None:
+        return words
+    others = [*words[:index], *words[index + 1 :]]
+    if isinstance(command, Group):
+        others = _commands_first(command, others)
+    return [words[index], *others]
 
 
 def _enter(group: Group, root: Group, context: object, raw: RawValues, name: str) -> None:
