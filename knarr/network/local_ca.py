@@ -1,54 +1,78 @@
-"""The local CA, which signs the certificates of ``.localhost`` and ``.test`` names, and can sign no others.
+"""The local CA, which signs the certificates of ``.localhost`` and ``.test`` names.
 
-Its directory has ``ca.crt`` and ``ca.key``. The directory appears in one step and never changes, because browsers hold
-copies of the certificate. So every process that needs the CA may create it, and the first one wins.
+| file | content |
+| --- | --- |
+| ``root.crt`` | the root, which clients trust. Its key signs one intermediate, and is never stored |
+| ``ca.crt``, ``ca.key`` | the intermediate, which signs the certificates of servers |
+| ``previous.crt`` | the certificate of the legacy CA that this one replaces, if any |
 
-The certificate permits only the DNS names below ``DOMAINS``. A name form that a CA does not constrain is unrestricted
-(RFC 5280, 4.2.1.10), so it also excludes all IP addresses, and confines addresses of mail, URIs and subjects.
+The intermediate exists because clients may ignore the constraints of a root, as Java does. Both of them permit only
+the DNS names below ``DOMAINS``. A name form that a CA does not constrain is unrestricted (RFC 5280, 4.2.1.10), so they
+also exclude all IP addresses, and confine email addresses and URIs. They must not constrain any other form, such as
+directory names: Go and rustls would reject the chain.
+
+The directory appears in one step and never changes, because browsers hold copies of the root. So every process that
+needs the CA may create it, and the first one wins.
+
+A legacy CA, that of knarr 0.3, has no ``root.crt``, and its ``ca.crt`` is self-signed. It is used until ``ctl trust``
+activates a successor, which waits in a directory beside it.
 """
 
 import os
 import shutil
 import tempfile
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_network
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from knarr.network.local_domains import DOMAINS
-from knarr.storage.files import make_directory, replace_file, sync_directory
+from knarr.storage.files import make_directory, remove_durably, replace_file, sync_directory
 
-CERTIFICATE, KEY = "ca.crt", "ca.key"
-VALID_FROM, VALID_UNTIL = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+ROOT = "root.crt"
+CERTIFICATE = "ca.crt"
+KEY = "ca.key"
+PREVIOUS = "previous.crt"
+VALID_FROM = datetime(1970, 1, 1, tzinfo=UTC)
+VALID_UNTIL = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 """The CA does not expire (RFC 5280, 4.1.2.5), since only the user could put a successor into the trust stores."""
 LEAF_LIFETIME = timedelta(days=30)
 SKEW = timedelta(days=1)
 """How far the clock of a client may be behind."""
 ORGANIZATION = x509.NameAttribute(NameOID.ORGANIZATION_NAME, "knarr local development")
+"""A legacy CA permits only subjects that begin with it."""
 NOWHERE = "invalid"
 """The domain that never exists (RFC 6761)."""
 
 
 @dataclass(frozen=True)
 class LocalCA:
-    """The certificate and the key of the CA."""
+    """The certificate and the key that sign for servers, and their root."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
+    root: x509.Certificate
+    previous_pem: str = ""
 
     @property
     def pem(self) -> str:
-        """The certificate, without the key."""
-        return self.certificate.public_bytes(serialization.Encoding.PEM).decode()
+        """The certificate that clients trust."""
+        return _certificate_pem(self.root)
+
+    @property
+    def is_legacy(self) -> bool:
+        """Whether the stored key is that of the root."""
+        return self.certificate == self.root
 
     def issue(self, hostname: str, now: datetime) -> str:
-        """A new server certificate and its key, as PEM. Raises ValueError for a name that is not ASCII."""
+        """A new server certificate, its chain and its key, as PEM. Raises ValueError for a name that is not ASCII."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([ORGANIZATION, x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, "server")])
         certificate = (
@@ -59,31 +83,84 @@ class LocalCA:
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key()), critical=False)
             .sign(self.key, hashes.SHA256())
         )
-        return certificate.public_bytes(serialization.Encoding.PEM).decode() + _key_pem(key)
+        chain = [certificate] if self.is_legacy else [certificate, self.certificate]
+        return "".join(map(_certificate_pem, chain)) + _key_pem(key)
 
 
 def ensure_ca(directory: Path) -> LocalCA:
     """The CA in a directory, which is created if it is missing. It may be a link to a missing one. Raises OSError."""
     directory = Path(os.path.realpath(directory))
     if not directory.exists():
-        _create(directory)
+        try:
+            _promote_successor(directory)  # ``activate_successor`` is between its renames, or was killed there
+        except FileNotFoundError:
+            _create(directory)
+    return read_ca(directory)
+
+
+def read_ca(directory: Path) -> LocalCA:
+    """The CA in a directory that exists. Raises OSError."""
+    damaged = f"the CA in {directory} is damaged: run 'ctl trust --undo', and delete that directory"
+    root_name = ROOT if (directory / ROOT).exists() else CERTIFICATE
     try:
+        root = x509.load_pem_x509_certificate((directory / root_name).read_bytes())
         certificate = x509.load_pem_x509_certificate((directory / CERTIFICATE).read_bytes())
+        certificate.verify_directly_issued_by(root)
         key = serialization.load_pem_private_key((directory / KEY).read_bytes(), None)
-    except (FileNotFoundError, ValueError, TypeError, UnsupportedAlgorithm):
-        key = None
+        previous_pem = (directory / PREVIOUS).read_text() if (directory / PREVIOUS).exists() else ""
+    except (FileNotFoundError, ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature) as err:
+        raise OSError(damaged) from err
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
-        raise OSError(f"the CA in {directory} is damaged: run 'ctl trust --undo', and delete that directory")
-    return LocalCA(certificate, key)
+        raise OSError(damaged)
+    return LocalCA(certificate, key, root, previous_pem)
 
 
-def _create(directory: Path) -> None:
+def ensure_successor(directory: Path) -> Path:
+    """The directory of the CA that will replace a legacy one. It is created if it is missing. Raises OSError."""
+    if directory.stat().st_uid != os.geteuid():  # the owner's clusters could not read the new key
+        raise OSError(f"{directory} belongs to another user: run 'ctl trust' as that user")
+    successor = _sibling(directory, "next")
+    if not successor.exists():
+        _create(successor, read_ca(directory).pem)
+    return successor
+
+
+def activate_successor(directory: Path) -> None:
+    """Replace a legacy CA by its successor, and delete its key. Any other CA stays. Raises OSError."""
+    directory = Path(os.path.realpath(directory))
+    retired = _sibling(directory, "retired")
+    if ensure_ca(directory).is_legacy:
+        directory.rename(retired)
+        with suppress(FileNotFoundError):  # ``ensure_ca`` in another process was faster
+            _promote_successor(directory)
+    if retired.exists():
+        remove_durably(retired / KEY)
+        remove_durably(retired / CERTIFICATE)
+        with suppress(OSError):  # the user has put other files there
+            retired.rmdir()
+
+
+def _sibling(directory: Path, role: str) -> Path:
+    real = Path(os.path.realpath(directory))
+    return real.with_name(f".{role}-{real.name}")
+
+
+def _promote_successor(directory: Path) -> None:
+    _sibling(directory, "next").rename(directory)
+    sync_directory(directory.parent)
+
+
+def _create(directory: Path, previous_pem: str = "") -> None:
+    root_key = ec.generate_private_key(ec.SECP256R1())
     key = ec.generate_private_key(ec.SECP256R1())
     make_directory(directory.parent, 0o700)
     draft = Path(tempfile.mkdtemp(prefix=".new-", dir=directory.parent))
     try:
         replace_file(draft / KEY, _key_pem(key), 0o600)
-        replace_file(draft / CERTIFICATE, LocalCA(_sign_ca(key), key).pem, 0o644)
+        replace_file(draft / CERTIFICATE, _certificate_pem(_sign_ca(key, root_key)), 0o644)
+        replace_file(draft / ROOT, _certificate_pem(_sign_ca(root_key, root_key)), 0o644)
+        if previous_pem:
+            replace_file(draft / PREVIOUS, previous_pem, 0o644)
         draft.rename(directory)
     except OSError:
         if not directory.exists():  # otherwise another process has created it meanwhile
@@ -93,17 +170,23 @@ def _create(directory: Path) -> None:
     sync_directory(directory.parent)
 
 
-def _sign_ca(key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
-    key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    # Trust stores find an issuer by its name, and one store may have the CAs of several users.
-    name = x509.NameAttribute(NameOID.COMMON_NAME, f"knarr local CA {key_id.digest.hex()[:8]}")
-    subject = x509.Name([ORGANIZATION, name])
+def _ca_name(title: str, root_key: ec.EllipticCurvePrivateKey) -> x509.Name:
+    """A unique name: trust stores find an issuer by its name, and one store may have the CAs of several users."""
+    key_id = x509.SubjectKeyIdentifier.from_public_key(root_key.public_key())
+    name = x509.NameAttribute(NameOID.COMMON_NAME, f"{title} {key_id.digest.hex()[:8]}")
+    return x509.Name([ORGANIZATION, name])
+
+
+def _sign_ca(key: ec.EllipticCurvePrivateKey, root_key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+    """The root's certificate if both keys are the same; otherwise the intermediate's."""
+    is_root = key is root_key
+    issuer = _ca_name("knarr local CA", root_key)
+    subject = issuer if is_root else _ca_name("knarr local intermediate CA", root_key)
     constraints = x509.NameConstraints(
         permitted_subtrees=[
             *map(x509.DNSName, DOMAINS),
             x509.RFC822Name(NOWHERE),
             x509.UniformResourceIdentifier(NOWHERE),
-            x509.DirectoryName(x509.Name([ORGANIZATION])),
         ],
         excluded_subtrees=[x509.IPAddress(ip_network("0.0.0.0/0")), x509.IPAddress(ip_network("::/0"))],
     )
@@ -120,12 +203,13 @@ def _sign_ca(key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
     )
     return (
         _builder(subject, key, VALID_FROM, VALID_UNTIL)
-        .issuer_name(subject)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .issuer_name(issuer)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=1 if is_root else 0), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(constraints, critical=True)
-        .add_extension(key_id, critical=False)
-        .sign(key, hashes.SHA256())
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(root_key.public_key()), critical=False)
+        .sign(root_key, hashes.SHA256())
     )
 
 
@@ -144,6 +228,10 @@ def _builder(
     )
 
 
+def _certificate_pem(certificate: x509.Certificate) -> str:
+    return certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+
 def _key_pem(key: ec.EllipticCurvePrivateKey) -> str:
-    encoding, format_ = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
-    return key.private_bytes(encoding, format_, serialization.NoEncryption()).decode()
+    pem = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return pem.decode()

@@ -42,8 +42,10 @@ class Issuer:
 
     def context_for(self, hostname: str) -> ssl.SSLContext | None:
         """The context with a current certificate for a local name; None if the CA cannot be used."""
-        now, issued = self._clock(), self._issued.get(hostname)
-        if issued and 0 <= now - issued.time < RENEW_S and issued.ca_identity == self._identify_ca():
+        now = self._clock()
+        issued = self._issued.get(hostname)
+        ca_identity = self._identify_ca()  # before the CA is read, since it may be replaced in between
+        if issued and 0 <= now - issued.time < RENEW_S and issued.ca_identity == ca_identity:
             return issued.context
         from knarr.network.local_ca import ensure_ca
 
@@ -57,7 +59,7 @@ class Issuer:
         if len(self._issued) >= NAMES_MAX:
             self._issued.clear()
         context = self._load(pem, hostname)
-        self._issued[hostname] = Issued(context, now, self._identify_ca())
+        self._issued[hostname] = Issued(context, now, ca_identity)
         return context
 
     def _identify_ca(self) -> tuple[int, int]:

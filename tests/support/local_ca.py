@@ -3,11 +3,12 @@
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives import hashes, serialization
 
-from knarr.network.local_ca import LocalCA
+from knarr.network.local_ca import LocalCA, _sign_ca, ensure_ca
 
 
 def shake_hands(server: ssl.SSLContext, name: str, ca_pem: str) -> bytes:
@@ -25,7 +26,7 @@ def shake_hands(server: ssl.SSLContext, name: str, ca_pem: str) -> bytes:
 
 
 def forge(ca: LocalCA, *names: x509.GeneralName) -> str:
-    """A certificate and its key that differ from those of ``issue`` only in their names."""
+    """A certificate, its chain and its key, which differ from those of ``issue`` only in their names."""
     pem = ca.issue("a.test", datetime.now(UTC))
     model = x509.load_pem_x509_certificate(pem.encode())
     validity = model.not_valid_before_utc, model.not_valid_after_utc
@@ -35,4 +36,13 @@ def forge(ca: LocalCA, *names: x509.GeneralName) -> str:
         is_names = isinstance(extension.value, x509.SubjectAlternativeName)
         value = x509.SubjectAlternativeName(names) if is_names else extension.value
         builder = builder.add_extension(value, extension.critical)
-    return LocalCA(builder.sign(ca.key, hashes.SHA256()), ca.key).pem + pem[pem.index("-----BEGIN PRIVATE") :]
+    forged = builder.sign(ca.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    return forged.decode() + pem.partition("-----END CERTIFICATE-----\n")[2]
+
+
+def create_legacy_ca(directory: Path) -> LocalCA:
+    """A CA with the files of knarr 0.3. ``tests/e2e/test_trust_clients.py`` lets that release write one."""
+    key = ensure_ca(directory).key
+    (directory / "root.crt").unlink()
+    (directory / "ca.crt").write_bytes(_sign_ca(key, key).public_bytes(serialization.Encoding.PEM))
+    return ensure_ca(directory)

@@ -24,16 +24,13 @@ def https_url(host: str, port: int) -> str:
 
 
 class HttpsPorts:
-    """The ports of one cluster. ``pem`` is the certificate of its local CA."""
+    """The ports of one cluster. ``ca`` is its local CA, as of the last ``find``."""
 
     def __init__(self, layout: Layout) -> None:
         """Create the CA if it is missing. Raises OSError."""
-        from knarr.network.local_ca import ensure_ca
-
-        self.pem = ensure_ca(ca_directory(layout)).pem
         self._layout = layout
         self._ports = dev_ports(read_settings(layout))
-        self._tls = ssl.create_default_context(cadata=self.pem)
+        self._load_ca()
         self._spare_since: float | None = None
 
     def find(self, host: str) -> int:
@@ -41,6 +38,7 @@ class HttpsPorts:
 
         Once it has returned the spare port, it no longer connects to the program that has the other one.
         """
+        self._load_ca()  # 'ctl trust' may have replaced it
         failures = []
         for port in self._ports:
             try:
@@ -53,6 +51,12 @@ class HttpsPorts:
             self._ports = self._ports[len(failures) :]
             return number
         raise Unreachable(", and ".join(failures))
+
+    def _load_ca(self) -> None:
+        from knarr.network.local_ca import ensure_ca
+
+        self.ca = ensure_ca(ca_directory(self._layout))
+        self._tls = ssl.create_default_context(cadata=self.ca.pem)
 
     def _wait_for_preferred(self, failures: Sequence[str]) -> None:
         if not failures:

@@ -23,7 +23,8 @@ from knarr.ctl.dev.project.documents import PROJECT, Key
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin, image_owner, project_id
 from knarr.ctl.dev.targets.status import CHECK_S, URL_TIMEOUT_S, ServiceStatus
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.trust.record import is_trusted
+from knarr.ctl.local.trust.record import is_trusted, read_record
+from knarr.ctl.local.trust.replacement import REMEDY, describe_outdated
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.protos.k8s.core_v1_pb2 import Service
@@ -177,13 +178,17 @@ class HttpsNames:
         url = https_url(host, self._ports.find(host))
         is_first = not self._urls
         self._next_recheck = time.monotonic() + RECHECK_S
-        self._is_trusted = is_trusted(self._ports.pem)
+        self._is_trusted = is_trusted(self._ports.ca.pem)
         if self._urls.get(host, url) != url:
             self._urls.clear()
         if host not in self._urls:
             self._urls[host] = url
             report_progress(f"{subject}: {url}")
-        if is_first and not self._is_trusted:
+        if not is_first:
+            return
+        if outdated := describe_outdated(self._ports.ca, read_record()):
+            warn(f"{outdated}; {REMEDY}")
+        elif not self._is_trusted:
             report_progress(UNTRUSTED)
 
     async def _write_all(self) -> None:

@@ -84,6 +84,7 @@ CHECKS = (
     _check("cluster-certificates", "cluster.certificates"),
     _check("cluster-renewal", "cluster.renewal"),
     _check("cluster-keys", "cluster.keys"),
+    _check("cluster-https", "cluster.local_ca"),
 )
 
 QUICK = tuple(check for check in CHECKS if check.is_quick)

@@ -85,6 +85,14 @@ def certificates(facts: Facts) -> Iterator[Finding]:
         yield warning(f"certificates expire in {min(expiring.values()) // DAY_S:.0f} days: {names}", f"{facts.ctl} up")
 
 
+def local_ca(facts: Facts) -> Iterator[Finding]:
+    """Whether the CA of the local HTTPS names must be replaced."""
+    if facts.outdated_local_ca:
+        yield warning(facts.outdated_local_ca, f"{facts.ctl} trust")
+    elif facts.outdated_local_ca is not None:
+        yield ok("the local CA is up to date")
+
+
 def renewal(facts: Facts) -> Iterator[Finding]:
     """Whether renewals succeed, and each running component serves its current certificate."""
     if facts.renewal_failure:

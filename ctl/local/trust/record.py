@@ -1,8 +1,11 @@
 """The record of what ``ctl trust`` has added. An entry is written before its change, and removed after its undo."""
 
+import fcntl
 import json
+import os
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
@@ -35,6 +38,18 @@ def fingerprint_of(pem: str) -> str:
 def record_path() -> Path:
     """The file of the record. It may not exist."""
     return user_directory() / "trust.json"
+
+
+@contextmanager
+def locked_record() -> Iterator[None]:
+    """Wait for other runs of ``ctl trust``, which would overwrite this one's entries. Raises OSError."""
+    make_directory(user_directory(), 0o700)
+    fd = os.open(user_directory(), os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(fd)
 
 
 def read_record() -> list[Entry]:

@@ -1,10 +1,9 @@
-"""Finds the trust stores of this host, and changes them with their own tools.
+"""Changes the trust stores of this host with their own tools.
 
 A certificate is identified by its fingerprint, never by its name, so no other one can be replaced or removed.
 """
 
 import os
-import pwd
 import re
 import shlex
 import shutil
@@ -15,30 +14,25 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.local.trust.browsers import NSS_FILE
 from knarr.ctl.local.trust.record import BROWSER, SYSTEM, fingerprint_of
 
+DEBIAN_ANCHORS = "/usr/local/share/ca-certificates"
 SYSTEM_LAYOUTS = {
     "/etc/pki/ca-trust/source/anchors": ("update-ca-trust", "extract"),  # Fedora
     "/etc/ca-certificates/trust-source/anchors": ("update-ca-trust", "extract"),  # Arch
     "/etc/pki/trust/anchors": ("update-ca-certificates",),  # SUSE
-    "/usr/local/share/ca-certificates": ("update-ca-certificates",),  # Debian
+    DEBIAN_ANCHORS: ("update-ca-certificates",),
 }
 """The directory for additional CAs, and the command that rebuilds the bundles from it."""
 LINKS = Path("/etc/ssl/certs")
 """Debian's command links each certificate here, and keeps the links to one that is gone."""
-CHROMIUM_DATABASE = ".pki/nssdb"
-"""Where every version of Chromium looks, if it exists."""
-CHROMIUM_PROGRAMS = ("chromium", "chromium-browser", "google-chrome", "brave-browser", "microsoft-edge", "vivaldi")
-SANDBOXED_DATABASES = (
-    "snap/chromium/current/.pki/nssdb",
-    "snap/chromium/current/.local/share/pki/nssdb",
-    "snap/firefox/common/.mozilla/firefox/*",
-    ".var/app/*/.pki/nssdb",
-    ".var/app/*/data/pki/nssdb",
-    ".var/app/org.mozilla.firefox/.mozilla/firefox/*",
-    ".var/app/org.mozilla.firefox/config/mozilla/firefox/*",
-)
-NSS_FILE = "cert9.db"
+HOOKS = Path("/etc/ca-certificates/update.d")
+"""Debian's command reports new certificates to these programs, which fill other stores, but not one that is gone."""
+HOOK_NAME = re.compile(r"[\w-]+", re.ASCII)
+"""run-parts ignores other files, such as backups."""
+JAVA_KEYSTORE = Path("/etc/ssl/certs/java/cacerts")
+ADMIN_PATH = "/usr/sbin:/sbin"
 NSS_ENTRY = re.compile(r"^(\S.*?) +(\w*),\w*,\w* *$", re.MULTILINE)
 """A line of ``certutil -L``: the nickname, and the trust for TLS servers."""
 
@@ -133,6 +127,8 @@ class SystemStore:
             _run_as_root(["rm", "-f", "--", *links])
         if self.directory.exists():
             self._update()
+        if str(self.directory) == DEBIAN_ANCHORS:
+            _remove_from_derived_stores(fingerprint)
 
     def _path(self, fingerprint: str) -> Path:
         return self.directory / f"{name_of(fingerprint)}.crt"
@@ -160,30 +156,29 @@ def find_system_stores() -> list[Store]:
     return found[:1]
 
 
-def find_browser_stores() -> list[Store]:
-    """The databases of the user's browsers. With sudo, the user is the one who has run it."""
-    user = sudo_user()
-    home = Path(pwd.getpwuid(user).pw_dir) if user else Path.home()
-    data = _xdg("XDG_DATA_HOME", home / ".local/share")
-    config = _xdg("XDG_CONFIG_HOME", home / ".config")
-    chromium = [path for path in (home / CHROMIUM_DATABASE, data / "pki/nssdb") if (path / NSS_FILE).exists()]
-    if not chromium and any(map(shutil.which, CHROMIUM_PROGRAMS)):  # it has not run yet
-        chromium = [home / CHROMIUM_DATABASE]
-    others = [*home.glob(".mozilla/firefox/*"), *config.glob("mozilla/firefox/*")]
-    others += [path for pattern in SANDBOXED_DATABASES for path in home.glob(pattern)]
-    existing = sorted(path for path in others if (path / NSS_FILE).exists())
-    return [BrowserStore(path) for path in (*chromium, *existing)]
+def is_left_in_java(fingerprint: str) -> bool:
+    """Whether Debian's Java keystore has the copy of a file of ``SystemStore.add``, although that file is gone."""
+    if os.path.lexists(f"{DEBIAN_ANCHORS}/{name_of(fingerprint)}.crt"):
+        return False
+    try:
+        return _java_alias(fingerprint).encode() in JAVA_KEYSTORE.read_bytes()  # JKS does not encrypt aliases
+    except OSError:
+        return False
 
 
-def sudo_user() -> int:
-    """The user who has run this process with sudo; otherwise 0."""
-    user = os.environ.get("SUDO_UID", "")
-    return int(user) if user.isdecimal() and not os.geteuid() else 0
+def _java_alias(fingerprint: str) -> str:
+    return f"debian:{name_of(fingerprint)}.pem"
 
 
-def _xdg(variable: str, default: Path) -> Path:
-    path = Path(os.environ.get(variable, ""))
-    return path if path.is_absolute() and not sudo_user() else default
+def _remove_from_derived_stores(fingerprint: str) -> None:
+    """Report a removal to Debian's hooks, in the format of update-ca-certificates(8)."""
+    for hook in sorted(HOOKS.glob("*")):
+        if HOOK_NAME.fullmatch(hook.name) and hook.is_file() and hook.stat().st_mode & 0o111:
+            _run_as_root([str(hook)], f"-{LINKS}/{name_of(fingerprint)}.pem\n")
+    # Without Java, the hook defers the removal until Java is installed.
+    if is_left_in_java(fingerprint) and shutil.which("keytool"):
+        command = f"keytool -delete -keystore {JAVA_KEYSTORE} -alias {_java_alias(fingerprint)}"
+        fail(f"Java's keystore still has the CA: run '{command}' as root, and then run this again")
 
 
 def _is_certificate(path: Path, fingerprint: str) -> bool:
@@ -194,13 +189,15 @@ def _is_certificate(path: Path, fingerprint: str) -> bool:
 
 
 def _find_program(name: str) -> str | None:
-    return shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin")
+    return shutil.which(name) or shutil.which(name, path=ADMIN_PATH)
 
 
-def _run_as_root(argv: Sequence[str]) -> None:
+def _run_as_root(argv: Sequence[str], stdin: str = "") -> None:
     if os.geteuid() and not shutil.which("sudo"):
         fail(f"this needs root, and sudo is missing: run '{shlex.join(argv)}' as root, or use --only={BROWSER}")
-    _run(["sudo", *argv] if os.geteuid() else argv)
+    path = os.environ.get("PATH", os.defpath)
+    environment = os.environ | {"PATH": f"{path}:{ADMIN_PATH}"}  # Java's hook runs dpkg, which requires them
+    _run(["sudo", *argv] if os.geteuid() else argv, input=stdin, env=environment)
 
 
 def _run(argv: Sequence[str], check: bool = True, **options: Any) -> str:

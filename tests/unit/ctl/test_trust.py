@@ -1,21 +1,26 @@
 """``ctl trust`` adds the CA once, and its undo removes only that. All stores are in a temporary directory."""
 
+import itertools
 import json
 import os
 import pwd
 import subprocess
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from support.local_ca import create_legacy_ca
 
-from knarr.ctl.admin.trust import _load_ca, add_everywhere, remove_everywhere
+from knarr.ctl.admin.trust import _add, _select_ca, add_everywhere, remove_everywhere
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.local_https import ca_directory, link_local_ca
 from knarr.ctl.local.trust import stores
-from knarr.ctl.local.trust.record import BROWSER, SYSTEM, fingerprint_of, is_trusted, read_record, record_path
+from knarr.ctl.local.trust.browsers import find_databases
+from knarr.ctl.local.trust.record import BROWSER, SYSTEM, Entry, fingerprint_of, is_trusted, read_record, record_path
+from knarr.ctl.local.trust.replacement import describe_outdated, may_activate
 from knarr.network.local_ca import ensure_ca
 
 LAYOUTS = dict(stores.SYSTEM_LAYOUTS)
@@ -25,9 +30,10 @@ class Machine:
     """A home directory and a root directory, with stand-ins for sudo and for the distributions' commands."""
 
     def __init__(self, root: Path) -> None:
-        self.root, self.file = root, root / "ca/ca.crt"
+        self.root = root
+        self.ca = root / "ca"
         self.pem, self.other_pem = ensure_ca(root / "ca").pem, ensure_ca(root / "other").pem
-        (root / "bin").mkdir()
+        (root / "bin/hooks").mkdir(parents=True)
         self.install("sudo", 'exec "$@"')
         for name in ("update-ca-certificates", "update-ca-trust"):
             self.install(name, f'echo {name} "$@" >> {root}/updates')
@@ -40,8 +46,16 @@ class Machine:
         (path := self.root / directory[1:]).mkdir(parents=True)
         return path
 
-    def trust(self, found: list[stores.Store], dry_run: bool = False) -> None:
-        add_everywhere(found, self.file, fingerprint_of(self.pem), dry_run)
+    def trust(self, kind: str, dry_run: bool = False) -> None:
+        add_everywhere(self.ca, [kind], dry_run)
+
+    def undo(self, kind: str, dry_run: bool = False) -> None:
+        remove_everywhere(self.ca, [kind], dry_run)
+
+    def add_to_java(self, pem: str) -> str:
+        name = stores.name_of(fingerprint_of(pem))
+        stores.JAVA_KEYSTORE.write_text(f"debian:{name}.pem")
+        return name
 
 
 @pytest.fixture
@@ -50,6 +64,9 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:{os.environ['PATH']}")
     monkeypatch.setattr(stores, "SYSTEM_LAYOUTS", {f"{tmp_path}{path}": LAYOUTS[path] for path in LAYOUTS})
     monkeypatch.setattr(stores, "LINKS", tmp_path / "links")
+    monkeypatch.setattr(stores, "DEBIAN_ANCHORS", f"{tmp_path}{stores.DEBIAN_ANCHORS}")
+    monkeypatch.setattr(stores, "HOOKS", tmp_path / "bin/hooks")
+    monkeypatch.setattr(stores, "JAVA_KEYSTORE", tmp_path / "cacerts")
     return Machine(tmp_path)
 
 
@@ -57,15 +74,15 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
 def test_the_system_s_store_gets_one_file_and_loses_it_again(machine: Machine, layout: str) -> None:
     anchors = machine.anchors(layout)
     (anchors / "company.crt").write_text(machine.other_pem)
-    machine.trust(stores.find_system_stores(), dry_run=True)
+    machine.trust(SYSTEM, dry_run=True)
     assert not is_trusted(machine.pem)
     for _ in range(2):
-        machine.trust(stores.find_system_stores())
-    remove_everywhere([SYSTEM], dry_run=True)
-    remove_everywhere([BROWSER])
+        machine.trust(SYSTEM)
+    machine.undo(SYSTEM, dry_run=True)
+    machine.undo(BROWSER)
     assert [path.read_text() for path in sorted(anchors.iterdir())] == [machine.other_pem, machine.pem]
     assert (is_trusted(machine.pem), is_trusted(machine.other_pem)) == (True, False)
-    remove_everywhere([SYSTEM])
+    machine.undo(SYSTEM)
     assert [path.name for path in anchors.iterdir()] == ["company.crt"]
     assert (machine.root / "updates").read_text().splitlines() == [" ".join(LAYOUTS[layout])] * 2
     assert not record_path().exists()
@@ -73,31 +90,31 @@ def test_the_system_s_store_gets_one_file_and_loses_it_again(machine: Machine, l
 
 def test_only_the_links_to_the_removed_file_are_removed(machine: Machine) -> None:
     anchors = machine.anchors()
-    machine.trust(stores.find_system_stores())
+    machine.trust(SYSTEM)
     stores.LINKS.mkdir()
     for name, target in {"ca.pem": next(anchors.iterdir()), "1234.0": "ca.pem", "other.pem": anchors / "gone"}.items():
         (stores.LINKS / name).symlink_to(target)
-    remove_everywhere([SYSTEM])
+    machine.undo(SYSTEM)
     assert [path.name for path in stores.LINKS.iterdir()] == ["other.pem"]
 
 
 def test_a_copy_of_the_user_is_not_removed(machine: Machine) -> None:
     copy = machine.anchors() / f"{stores.name_of(fingerprint_of(machine.pem))}.crt"
     copy.write_text(machine.pem)
-    machine.trust(stores.find_system_stores())
-    remove_everywhere([SYSTEM])
+    machine.trust(SYSTEM)
+    machine.undo(SYSTEM)
     assert copy.exists()
 
 
 def test_a_file_with_other_content_is_neither_removed_nor_replaced(machine: Machine) -> None:
     anchors = machine.anchors()
-    machine.trust(stores.find_system_stores())
+    machine.trust(SYSTEM)
     (file,) = anchors.iterdir()
     file.write_text(changed := machine.pem + machine.other_pem)
     with pytest.raises(CtlError, match="has been changed, so it is kept"):
-        remove_everywhere([SYSTEM])
+        machine.undo(SYSTEM)
     with pytest.raises(CtlError, match="has other content"):
-        machine.trust(stores.find_system_stores())
+        machine.trust(SYSTEM)
     assert file.read_text() == changed
 
 
@@ -106,12 +123,12 @@ def test_a_failed_change_can_be_completed_or_undone(machine: Machine, is_repeate
     anchors = machine.anchors()
     machine.install("update-ca-certificates", "echo disk full >&2; exit 1")
     with pytest.raises(CtlError, match="disk full"):
-        machine.trust(stores.find_system_stores())
+        machine.trust(SYSTEM)
     machine.install("update-ca-certificates", "true")
     if is_repeated:
-        machine.trust(stores.find_system_stores())
+        machine.trust(SYSTEM)
     assert is_trusted(machine.pem) == is_repeated
-    remove_everywhere([SYSTEM])
+    machine.undo(SYSTEM)
     assert not [*anchors.iterdir()]
 
 
@@ -126,15 +143,15 @@ def test_browsers_keep_what_they_had(machine: Machine) -> None:
     for profile, source in zip(profiles, ("other", "ca"), strict=True):
         profile.mkdir(parents=True)
         certutil(profile, "-N", "--empty-password")
-        certutil(profile, "-A", "-n", "my own", "-t", "C,,", "-i", f"{machine.root}/{source}/ca.crt")
+        certutil(profile, "-A", "-n", "my own", "-t", "C,,", "-i", f"{machine.root}/{source}/root.crt")
     before = [certutil(profile, "-L") for profile in profiles]
-    found = stores.find_browser_stores()
-    assert [store.directory for store in found] == [machine.root / ".pki/nssdb", *profiles]
-    machine.trust(found)
-    assert [b"knarr-local-ca" in certutil(store.directory, "-L") for store in found] == [True, True, False]
-    remove_everywhere([BROWSER])
+    found = find_databases().directories
+    assert found == [machine.root / ".pki/nssdb", *profiles]
+    machine.trust(BROWSER)
+    assert [b"knarr-local-ca" in certutil(database, "-L") for database in found] == [True, True, False]
+    machine.undo(BROWSER)
     assert [certutil(profile, "-L") for profile in profiles] == before
-    assert b"knarr-local-ca" not in certutil(found[0].directory, "-L")
+    assert b"knarr-local-ca" not in certutil(found[0], "-L")
 
 
 @pytest.mark.root
@@ -147,7 +164,7 @@ def test_with_sudo_the_browser_of_the_user_gets_files_that_it_can_write(
         os.chown(home, 4321, 4321)
         monkeypatch.setenv("SUDO_UID", "4321")
         monkeypatch.setattr(pwd, "getpwuid", lambda _: SimpleNamespace(pw_dir=home))
-        machine.trust(stores.find_browser_stores())
+        machine.trust(BROWSER)
         assert {path.stat().st_uid for path in Path(home).rglob("*")} == {4321}
 
 
@@ -156,7 +173,7 @@ def test_a_user_changes_the_system_s_store_only_through_sudo(machine: Machine, m
     monkeypatch.setattr(os, "geteuid", lambda: 4321)
     machine.install("sudo", "echo wrong password >&2; exit 1")
     with pytest.raises(CtlError, match=r"'sudo install .* wrong password"):
-        machine.trust(stores.find_system_stores())
+        machine.trust(SYSTEM)
     assert not [*anchors.iterdir()]
 
 
@@ -164,7 +181,7 @@ def test_the_newer_database_of_chromium_is_not_hidden_by_an_older_one(machine: M
     machine.install("chromium", "true")
     (database := machine.root / ".local/share/pki/nssdb").mkdir(parents=True)
     (database / "cert9.db").touch()
-    assert [store.directory for store in stores.find_browser_stores()] == [database]
+    assert find_databases().directories == [database]
 
 
 @pytest.mark.parametrize(("text", "problem"), [("{", "cannot read"), (json.dumps({"version": 2}), "newer version")])
@@ -179,7 +196,7 @@ def test_sudo_does_not_trust_a_ca_that_no_cluster_uses(machine: Machine, monkeyp
     monkeypatch.setenv("SUDO_UID", "1000")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     with pytest.raises(CtlError, match="without sudo"):
-        _load_ca(Layout(machine.root / "state"))
+        _select_ca(Layout(machine.root / "state"))
 
 
 def test_a_cluster_keeps_its_ca_in_another_environment(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -191,3 +208,144 @@ def test_a_cluster_keeps_its_ca_in_another_environment(machine: Machine, monkeyp
         if home == "first":
             ensure_ca(layout.local_ca)
     assert ca_directory(layout) == machine.root / "first/knarr/https/ca"
+
+
+def add_profile(path: Path) -> Path:
+    path.mkdir(parents=True)
+    (path / "cert9.db").touch()
+    return path
+
+
+def test_each_firefox_profile_is_found_once_or_reported(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", f"{machine.root}/bin")
+    machine.install("firefox", "true")
+    assert "No Firefox profile" in find_databases().omissions[0]
+    names = (".mozilla/firefox/a", ".mozilla/firefox/Profiles/b", "100% wörk", ".mozilla/firefox-esr/c")
+    profiles = [add_profile(machine.root / name) for name in (*names, ".config/mozilla/firefox/d")]
+    listed = ("../firefox/a", "Profiles/b", profiles[2], "unused")
+    sections = [f"[Profile{index}]\r\nPath={path}\r\n" for index, path in enumerate(listed)]
+    (machine.root / ".mozilla/firefox/profiles.ini").write_text("".join(sections))
+    (machine.root / ".mozilla/firefox-esr/profiles.ini").mkdir()
+    found = find_databases()
+    assert sorted(found.directories) == sorted(profiles)
+    unreadable, unused = found.omissions
+    assert "firefox-esr/profiles.ini" in unreadable
+    assert "firefox/unused: it has no cert9.db" in unused
+
+
+def test_sudo_leaves_the_profile_of_another_user_alone(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    profile = add_profile(machine.root / ".mozilla/firefox/a")
+    monkeypatch.setenv("SUDO_UID", str(os.geteuid() + 1))
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(pwd, "getpwuid", lambda _: SimpleNamespace(pw_dir=machine.root))
+    assert profile not in find_databases().directories
+    assert "belongs to another user" in find_databases().omissions[0]
+
+
+def test_the_undo_is_complete_only_once_java_has_dropped_the_ca(machine: Machine) -> None:
+    machine.anchors()
+    machine.trust(SYSTEM)
+    name = machine.add_to_java(machine.pem)
+    machine.install("keytool", "true")
+    with pytest.raises(CtlError, match="keytool -delete"):
+        machine.undo(SYSTEM)
+    machine.install("hooks/java", f"cat > {stores.JAVA_KEYSTORE}")
+    machine.install("hooks/java.dpkg-old", "false")
+    (stores.HOOKS / "disabled").touch()
+    machine.undo(SYSTEM)
+    assert stores.JAVA_KEYSTORE.read_text() == f"-{stores.LINKS}/{name}.pem\n"
+    assert not read_record()
+
+
+@pytest.fixture
+def legacy(machine: Machine) -> str:
+    """The certificate of a legacy CA. The system's store has it, and the CA of another cluster."""
+    machine.anchors()
+    add_everywhere(machine.root / "other", [SYSTEM])
+    pem = create_legacy_ca(machine.ca).pem
+    _add(stores.find_system_stores()[0], machine.ca / "ca.crt", fingerprint_of(pem), dry_run=False)
+    return pem
+
+
+def trusted_by_system() -> set[str]:
+    return {path.read_text() for path in Path(stores.DEBIAN_ANCHORS).iterdir()}
+
+
+@pytest.mark.parametrize("is_file_kept", [True, False])
+def test_an_unrecorded_copy_in_java_goes_only_if_its_file_is_gone(
+    machine: Machine, legacy: str, is_file_kept: bool
+) -> None:
+    name = machine.add_to_java(legacy)
+    machine.install("hooks/java", f"rm {stores.JAVA_KEYSTORE}")
+    record_path().unlink()
+    if not is_file_kept:
+        Path(stores.DEBIAN_ANCHORS, f"{name}.crt").unlink()
+    machine.undo(SYSTEM)
+    assert stores.JAVA_KEYSTORE.exists() == is_file_kept
+
+
+class Killed(BaseException):
+    """Stands for SIGKILL."""
+
+
+@pytest.mark.parametrize("renames", range(11))
+def test_a_replacement_may_stop_at_any_step(machine: Machine, legacy: str, renames: int) -> None:
+    old_key = (machine.ca / "ca.key").read_text()
+    counter = itertools.count()
+
+    def rename(source: Path, target: Path) -> None:
+        os.rename(source, target)  # noqa: PTH104 - this replaces the method of Path
+        if next(counter) == renames:
+            raise Killed
+
+    with pytest.MonkeyPatch.context() as patch, suppress(Killed):
+        patch.setattr(Path, "rename", rename)
+        patch.setattr(Path, "replace", rename)
+        machine.trust(SYSTEM)
+    assert next(counter) == min(renames + 1, 10), "the parameters cover each step, and a complete run"
+    assert ensure_ca(machine.ca).pem in trusted_by_system()
+    assert bool(describe_outdated(ensure_ca(machine.ca), read_record())) == (legacy in trusted_by_system())
+    machine.trust(SYSTEM)
+    ca = ensure_ca(machine.ca)
+    assert not describe_outdated(ca, read_record())
+    assert trusted_by_system() == {ca.pem, machine.other_pem}
+    assert old_key not in [path.read_text() for path in machine.root.rglob("ca.key")]
+
+
+def test_a_dry_run_a_failure_or_another_user_replaces_nothing(
+    machine: Machine, legacy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine.trust(SYSTEM, dry_run=True)
+    assert trusted_by_system() == {legacy, machine.other_pem}
+    machine.install("update-ca-certificates", "false")
+    with pytest.raises(CtlError, match="stays in use"):
+        machine.trust(SYSTEM)
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    with pytest.raises(OSError, match="belongs to another user"):
+        machine.trust(SYSTEM)
+    assert ensure_ca(machine.ca).pem == legacy
+    assert legacy in trusted_by_system()
+
+
+def test_a_store_that_only_excludes_is_reported_and_replaced_later(
+    machine: Machine, legacy: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    machine.install("certutil", "true")
+    recorded = add_profile(machine.root / "no browser lists this")
+    _add(stores.BrowserStore(recorded), machine.ca / "ca.crt", fingerprint_of(legacy), dry_run=False)
+    machine.trust(BROWSER)
+    pem = ensure_ca(machine.ca).pem
+    assert Entry(BROWSER, str(recorded), fingerprint_of(pem), is_complete=True) in read_record()
+    assert f"is still in {stores.DEBIAN_ANCHORS}," in capsys.readouterr().err
+    assert trusted_by_system() == {legacy, machine.other_pem}
+    machine.trust(SYSTEM)
+    assert trusted_by_system() == {pem, machine.other_pem}
+
+
+@pytest.mark.parametrize(
+    ("accepted", "failed", "expected"),
+    [("old", "", True), ("old", "new pending", True), ("new", "old", False), ("", "new", False)],
+)
+def test_only_a_store_that_trusts_the_old_ca_delays_the_switch(accepted: str, failed: str, expected: bool) -> None:
+    superseded = [Entry(BROWSER, "old", "1", is_complete=True), Entry(SYSTEM, "pending", "1")]
+    assert may_activate(superseded, [*map(Path, accepted.split())], [*map(Path, failed.split())]) == expected

@@ -7,10 +7,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts.installation import Program
 from knarr.ctl.local.state.addresses import is_local
 from knarr.ctl.local.state.components import Component, components
 from knarr.ctl.local.state.layout import ETCD
+from knarr.ctl.local.state.local_https import ca_directory
 from knarr.ctl.local.upstream.binaries import check_directory
 
 
@@ -118,6 +120,21 @@ class ClusterFacts(Program):
         from knarr.ctl.local.state.pki import find_exposed_keys
 
         return find_exposed_keys(self.layout.pki)
+
+    @cached_property
+    def outdated_local_ca(self) -> str | None:
+        """Why the local CA must be replaced; empty if it is current, and None if there is none."""
+        directory = ca_directory(self.layout)
+        if not directory.exists():
+            return None
+        from knarr.ctl.local.trust.record import read_record
+        from knarr.ctl.local.trust.replacement import describe_outdated
+        from knarr.network.local_ca import read_ca
+
+        try:
+            return describe_outdated(read_ca(directory), read_record())
+        except CtlError as err:
+            raise FactUnavailable(str(err)) from err
 
     @cached_property
     def store_written_s(self) -> float:

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support.local_ca import create_legacy_ca
 from support.memory_client import MemoryClient
 
 from knarr.control.api.networking.dev_names import ANNOTATION, DevName, format_names, names_of
@@ -131,6 +132,18 @@ def test_only_a_lasting_failure_gets_a_warning_and_only_one(
             monkeypatch.setattr(https, "time", SimpleNamespace(monotonic=lambda now=now: now))
             names.poll({})
         assert "".join(capsys.readouterr()).count("the HTTPS URLs do not work: a policy denies it") == warnings
+
+
+def test_a_legacy_ca_gets_one_warning(
+    project: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    ports = SimpleNamespace(ca=create_legacy_ca(Path("ca")), find=lambda _: 443)
+    monkeypatch.setattr(https, "HttpsPorts", lambda _: ports)
+    context = SimpleNamespace(current_namespace=lambda: "default", layout=None)
+    names = HttpsNames(context, Cluster(service("web", project)))
+    names.expect({WEB: [*PORTS, WebPort("web-81", 81, "http")]})
+    names.poll({WEB: "service/web"})
+    assert "".join(capsys.readouterr()).count("run 'ctl trust' to replace it") == 1
 
 
 def test_the_plain_url_is_preferred_until_the_other_is_trusted() -> None:

@@ -352,6 +352,8 @@ def disk_with(**changes: Any) -> Any:
             "the store is running but unhealthy",
             "ctl up",
         ),
+        (cluster.local_ca, {"outdated_local_ca": ""}, OK, "up to date", ""),
+        (cluster.local_ca, {"outdated_local_ca": "from knarr 0.3"}, WARNING, "from knarr 0.3", "ctl trust"),
         (cluster.keys, {"exposed_keys": []}, OK, "not accessible", ""),
         (cluster.keys, {"exposed_keys": [Path("/s/pki/ca.key")]}, WARNING, "/s/pki/ca.key", "ctl up"),
         (cluster.certificates, {"certificates": [SHORT], "now_s": 0}, OK, "30 days", ""),
