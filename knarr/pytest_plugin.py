@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Sequence
     from typing import Any
 
+    from knarr.ctl.testkit.watchdog import Watchdog
+
 __all__ = [
     "knarr",
     "knarr_cluster",
@@ -44,6 +46,7 @@ _SHARED = pytest.StashKey[dict[str, "Any"]]()
 _OWN_HINT = pytest.StashKey[str]()
 """How to reach the cluster of ``knarr_cluster``. One with machines is never kept: no command would remove it."""
 _IS_OWN_KEPT = pytest.StashKey[bool]()
+_OWN_WATCHDOG = pytest.StashKey["Watchdog"]()
 
 
 class _PlainImports:
@@ -91,6 +94,8 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture(scope="session")
 def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
     """A running cluster with the Kubernetes HTTP API, separate from that of ``knarr``; see ``knarr.Cluster``."""
+    from knarr.ctl.testkit.watchdog import Watchdog
+
     config = request.config
     nodes, machines = int(config.getini("knarr_nodes") or 1), int(config.getini("knarr_machines"))
     cluster = api.Cluster(
@@ -100,6 +105,7 @@ def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
         node_specs=config.getini("knarr_node_specs"),
         kubernetes=_configured_kubernetes(config),
     )
+    config.stash[_OWN_WATCHDOG] = Watchdog(cluster)
     cluster.__enter__()
     if not machines:
         remove = f"ctl --state-dir {cluster.state_dir} down --purge"
@@ -107,6 +113,7 @@ def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
     yield cluster
     if _IS_OWN_KEPT not in config.stash:
         cluster.close()
+        config.stash[_OWN_WATCHDOG].cancel()
 
 
 @pytest.fixture(scope="session")
@@ -189,6 +196,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         if "knarr_cluster" in fixtures and _OWN_HINT in stash:
             report.knarr_kept.append(stash[_OWN_HINT])
             stash[_IS_OWN_KEPT] = True
+            stash[_OWN_WATCHDOG].cancel()
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -127,7 +127,8 @@ class Cluster:
             self.ctl("down", "--purge")
         finally:
             release_offset(self.port_offset)
-            self._remove_temporary()
+            if not self.layout.settings.exists():  # or else the next 'ctl down' needs them to find what still runs
+                self._remove_temporary()
 
     def _remove_temporary(self) -> None:
         """Remove a temporary directory. In a directory given by the caller, files that knarr did not create stay."""

@@ -171,8 +171,11 @@ def test_lenient(knarr):
 
 HANGING_TEST = """
 import pathlib, time
-def test_hangs(knarr):
+def test_shared(knarr):
     pathlib.Path("../started").write_text(knarr.env["KNARR_STATE_DIR"])
+    time.sleep(300)
+def test_separate(knarr_cluster):
+    pathlib.Path("../started").write_text(str(knarr_cluster.state_dir / "logs"))
     time.sleep(300)
 """
 
@@ -258,6 +261,8 @@ def test_the_example_and_the_fixture_knarr_cluster(project: Project) -> None:
         (signal.SIGKILL, ["--knarr-no-containers"]),
         pytest.param(signal.SIGKILL, ["-n", "1"], marks=pytest.mark.long),
         pytest.param(signal.SIGINT, [], marks=pytest.mark.long),
+        (signal.SIGTERM, ["-k", "separate"]),
+        pytest.param(signal.SIGINT, ["-k", "separate", "-n", "1"], marks=pytest.mark.long),
     ],
 )
 def test_the_cluster_is_removed_if_pytest_is_interrupted(project: Project, number: int, flags: list[str]) -> None:
