@@ -13,7 +13,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets tests import ``support`` or ``chaos``
 
-from support import event_loops, isolation, parts, programs, scheduling
+from support import event_loops, isolation, parts, programs, scheduling, stopping
 
 TESTS = Path(__file__).parent
 
@@ -43,6 +43,7 @@ def _may_have(part: str, file: Path) -> bool:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.option.loadscopereorder = False  # xdist would start with the groups that have most tests, not the longest
+    config.pluginmanager.register(stopping.GracefulStop())
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

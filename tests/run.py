@@ -14,7 +14,7 @@ from xml.etree import ElementTree
 
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
 
-from support import skips
+from support import skips, stopping
 
 from knarr.installation.aliases import PACKAGES
 
@@ -56,12 +56,16 @@ class Results:
 def main(part: str, *flags: str) -> int:
     """Run the phases of a part, until one is interrupted. ``flags`` are for pytest."""
     compile_packages()
+    stopping.interrupt_on_signals()
     results, codes = Results(), []
     for phase in PHASES[part]:
         with tempfile.TemporaryDirectory() as directory:
             report = Path(directory, "report.xml")
             command = [sys.executable, "-m", "pytest", "-n4", "-rfE", f"--part={part}", f"--junitxml={report}"]
-            codes.append(subprocess.call([*command, *flags, *phase]))
+            try:
+                codes.append(stopping.call([*command, *flags, *phase]))
+            except KeyboardInterrupt:
+                return INTERRUPTED
             if codes[-1] == INTERRUPTED:
                 return INTERRUPTED
             if report.exists():

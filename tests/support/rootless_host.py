@@ -47,7 +47,8 @@ class Computer:
     def hold(self, prefix: list[str], script: str = "true") -> int:
         """Run a script with the command ``prefix``, and return the pid of a process that keeps its namespaces alive."""
         argv = [*prefix, "sh", "-ec", f"{script}\necho; exec cat"]
-        keeper = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        # Ctrl-C must not reach it, because the cleanup needs the namespaces.
+        keeper = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, process_group=0)
         self._stack.enter_context(keeper)
         assert keeper.stdout.readline(), script
         return keeper.pid
