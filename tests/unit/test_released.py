@@ -1,6 +1,6 @@
 """No released command, flag, rpc, route or Python name has been removed.
 
-released.txt lists them; run this file to print the current list.
+released.txt lists them, after a line with the version of their release. Run this file to print the current list.
 """
 
 import inspect
@@ -21,9 +21,11 @@ from cri_runtime.engine.api.app import GROUPS
 from cri_runtime.registry.app import Registry
 from ctl.lib.parsing.cli import Group
 from ctl.main import ROOT
+from knarr.installation.release import VERSION
 from raftstore.server.http import Pages
 
 Line = tuple[str, list[str]]
+RELEASED = Path(__file__).with_name("released.txt")
 PUBLIC_MODULES = (
     *("knarr", "control.client", "control.client.errors", "control.api.kinds", "control.api.meta", "control.api.codec"),
     *("ctl.lab.cluster", "ctl.fixture", "protos.serving", "raftstore.client", "raftstore.replicated"),
@@ -104,13 +106,22 @@ def surface() -> Iterator[Line]:
 def test_no_released_interface_has_been_removed() -> None:
     current = dict(surface())
     removed = []
-    for line in Path(__file__).with_name("released.txt").read_text().splitlines():
+    for line in RELEASED.read_text().splitlines()[1:]:
         owner, _, names = line.partition(":")
         removed += [f"{owner} {name}" for name in names.split() if name not in current.get(owner, ())]
         removed += [] if owner in current else [owner]
     assert removed == []
 
 
+def test_the_list_is_that_of_the_last_release() -> None:
+    listed = RELEASED.read_text().partition("\n")[0]
+    major, minor, patch = map(int, listed.split("."))
+    successors = (f"{major}.{minor}.{patch + 1}", f"{major}.{minor + 1}.0", f"{major + 1}.0.0")
+    remedy = "at the last release's commit, run: python tests/unit/test_released.py >tests/unit/released.txt"
+    assert VERSION in (listed, *successors), f"released.txt is of version {listed}; {remedy}"
+
+
 if __name__ == "__main__":
+    print(VERSION)
     for owner, names in surface():
         print(f"{owner}:", *names)
