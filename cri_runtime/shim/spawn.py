@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from knarr.cri_runtime.linux.elf import sealed_memfd
 from knarr.cri_runtime.linux.idle import idle_program
 from knarr.cri_runtime.linux.namespace import clone3, setns
+from knarr.cri_runtime.linux.user_namespace import KINDS
 from knarr.cri_runtime.shim import hooks, init, messages, reaper, userns, volumes
 from knarr.cri_runtime.shim.failures import Failure, Steps, complete_error
 from knarr.linux import compat, procfs
@@ -152,7 +153,7 @@ class HostNamespaces:
 
     def __init__(self) -> None:
         self.mounts = os.open("/proc/self/ns/mnt", os.O_RDONLY)
-        self._others = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY) for kind in userns.KINDS]
+        self._others = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY) for kind in KINDS]
 
     def enter(self) -> None:
         """Leave the pod's namespaces permanently. Raises OSError."""

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from knarr.control.client.config import read_config, target_in
 from knarr.control.client.kubeconfig import entries, mark_of, merge, pem_file
 from knarr.ctl.client.global_flags import DEFAULT_CONTEXT, KUBECONFIG_VARIABLE
+from knarr.ctl.lib.defaults import INTERCEPT_KUBECONFIG
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.formats import text
@@ -91,6 +92,10 @@ def _select(context: "GlobalFlags") -> Source:
     if not context.heeds_kubeconfig_variable():
         return _select_local(context)
     files = kubeconfig_env_files()
+    if files == [Path(INTERCEPT_KUBECONFIG)]:
+        source = _read_variable(context)
+        if _is_local_cluster(context, source):
+            return source  # the state directory's config would make the program an administrator
     has_pipe = any(map(is_pipe, files))  # unlike a file, it cannot be a leftover in the environment
     is_own_file = files[:1] == [context.layout.kubeconfig] and not (context.context_name and files[1:])
     if context.state_dir is None and (has_pipe or not is_own_file):

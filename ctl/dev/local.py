@@ -8,6 +8,7 @@
 """
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -56,8 +57,7 @@ class LocalService:
             yield
         finally:
             if self._process is not None:
-                self._process.terminate()
-                self._process.wait()
+                _stop(self._process)
             if self._has_placeholder and not self._is_over:
                 report_progress(
                     f"{self._name} has never been built, so nothing serves it until 'ctl dev' has."
@@ -122,6 +122,16 @@ class LocalService:
         argv += ["intercept", "--timeout=0", *arguments, "--", *self._command]
         variables = os.environ | {INTERCEPT_PARENT_VARIABLE: str(os.getpid())}
         self._process = subprocess.Popen(argv, env=variables)
+
+
+def _stop(process: subprocess.Popen[bytes]) -> None:
+    """Stop ``ctl intercept``. Only it knows whether the program is already handling a Ctrl-C."""
+    try:
+        process.send_signal(signal.SIGUSR1)
+        process.wait()
+    except KeyboardInterrupt:
+        process.terminate()
+        process.wait()
 
 
 def _placeholder_context() -> Path:

@@ -11,6 +11,7 @@ from pathlib import PurePath
 from knarr.cri_runtime.linux.process import prctl
 from knarr.ctl.client.context import Context
 from knarr.ctl.intercept import rules
+from knarr.ctl.intercept.cluster_access import Cluster
 from knarr.ctl.intercept.program import Program, User
 from knarr.ctl.intercept.runtimes import Runtimes
 from knarr.ctl.intercept.session import Session
@@ -59,15 +60,18 @@ def intercept(
     runtimes = Runtimes(context)
     workload = find_workload(context, name, container, runtimes)
     user = User.current()
+    cluster = Cluster(str(context.layout.state_dir.absolute()), workload.namespace)
     # Arguments may contain secrets, and everyone who may read the pod sees this.
     description = f"{PurePath(command[0]).name} on the host {socket.gethostname()} (ctl intercept, pid {os.getpid()})"
     runtimes.become_root()
     _exit_with_parent()
-    program = Program(command, user)
+    program = Program(command, user, cluster)
     runtimes.set_terms(program.pid, description, rules.forwardable_ports(workload.ports, requested))
     session = Session(workload, runtimes, program)
     replica = session.take_over(timeout_s)
     cli.echo(f"{workload.name} is served by {command[0]} on this host", err=True)
+    if workload.note:
+        cli.echo(f"Note: {workload.note}", err=True)
     gets_traffic = partial(rules.gets_traffic, declared=workload.ports, requested=requested)
     return session.run(replica, partial(gets_traffic, is_host_network=replica.is_host_network))
 

@@ -7,12 +7,13 @@ covers it, with a bind mount of each of its entries.
 import os
 import re
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from knarr.cri_runtime.linux.namespace import setns
 from knarr.ctl.intercept.rules import protected_by
+from knarr.ctl.lib.parsing import cli
 from knarr.linux.constants import CLONE_NEWNS, MS_BIND, MS_REC, MS_SLAVE, O_PATH
 from knarr.linux.mount import create_detached, mount, move_mount, open_tree
 from knarr.linux.paths import Held, openat2
@@ -21,14 +22,22 @@ ETC = Path("/etc")
 NSSWITCH = ETC / "nsswitch.conf"
 NSCD_SOCKET = Path("/var/run/nscd/socket")
 NAMESPACE = "/proc/self/ns/mnt"
+OVERFLOW_UID = 65534
+"""Without root, the files of the host's other users appear to have this owner."""
 
 
-def add_volumes(container: int, mount_points: Sequence[str], own_paths: Sequence[str]) -> Iterator[str]:
-    """Copy the mounts of the process with the pidfd ``container``. Yields a warning for each that is left out.
+def add_volumes(
+    container: int,
+    mount_points: Sequence[str],
+    own_paths: Sequence[str],
+    shadows: "Shadows",
+    prepare: Callable[[int], None] | None = None,
+) -> list[Path]:
+    """Copy the mounts of the process with the pidfd ``container``, and return their paths. Warns of those left out.
 
-    It changes the working directory. Raises OSError.
+    ``prepare`` gets each copy while it is detached. It changes the working directory. Raises OSError.
     """
-    shadows = Shadows()
+    mounted = []
     # The runtime's files in /dev mean nothing to a program of the host.
     targets = [path for path in mount_points if not path.startswith("/dev/")]
     targets.sort(key=lambda path: path.count("/"))
@@ -39,11 +48,16 @@ def add_volumes(container: int, mount_points: Sequence[str], own_paths: Sequence
             # Resolved only now, since an earlier volume may contain a link. A file replaces a link.
             path = Path(target).resolve() if is_directory else Path(target).parent.resolve() / Path(target).name
             if protected := protected_by(str(path), own_paths):
-                yield f"the volume at {target} is not mounted, because the program needs the host's {protected}"
+                reason = f"the program needs the host's {protected}"
+                cli.echo(f"Warning: the volume at {target} is not mounted, because {reason}", err=True)
                 continue
+            if prepare:
+                prepare(tree)
             shadows.make_mount_point(path, is_directory)
             _attach(tree, path)
+            mounted.append(path)
     _resolve_by_dns(shadows)
+    return mounted
 
 
 class Shadows:
@@ -70,7 +84,8 @@ class Shadows:
             path.touch()
 
     def _shadow(self, directory: Path) -> None:
-        mode = f"{stat.S_IMODE(directory.stat().st_mode):o}"
+        status = directory.stat()
+        mode = f"{stat.S_IMODE(status.st_mode):o}"
         with (
             Held(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as original,
             Held(os.open(NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)) as namespace,
@@ -80,6 +95,9 @@ class Shadows:
             for name in os.listdir(original):  # noqa: PTH208 - the path now leads to the tmpfs
                 with suppress(FileNotFoundError, PermissionError):  # removed meanwhile, or another user's FUSE mount
                     _copy_entry(name, original, shadow)
+            if status.st_uid != OVERFLOW_UID:
+                with suppress(OSError):  # without root, its group may not exist in this user namespace
+                    os.chown(".", status.st_uid, status.st_gid, dir_fd=shadow)
             self._devices.add(os.fstat(shadow).st_dev)
             setns(namespace, CLONE_NEWNS)  # a mount on "/" takes effect only for a process that enters the namespace
 

@@ -8,15 +8,20 @@ import os
 import pwd
 import signal
 import socket
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.namespace import setns, unshare
+from knarr.ctl.client.config_source import kubeconfig_env_files
 from knarr.ctl.intercept import rules
-from knarr.ctl.intercept.mounts import add_volumes
+from knarr.ctl.intercept.cluster_access import TOKEN, Cluster, build_kubeconfig, client_variables
+from knarr.ctl.intercept.kubeconfigs import hide_host_account, replace_kubeconfigs
+from knarr.ctl.intercept.mounts import Shadows, add_volumes
+from knarr.ctl.intercept.volume_owners import find_inaccessible, map_owner
 from knarr.ctl.lib.errors import Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.linux import compat
@@ -26,7 +31,7 @@ from knarr.linux.mount import mount
 from knarr.protos.knarr.pods_pb2 import InterceptResponse
 
 DAC_OVERRIDE = 1 << 1
-"""The capability with which the user can read and write the files of the container's users in its volumes."""
+"""The capability with which the user can use the files of the container's users in a rootless cluster's volumes."""
 DONE = b"."
 
 
@@ -43,21 +48,33 @@ class User(NamedTuple):
         if os.geteuid():
             return cls(os.geteuid(), os.getegid(), is_rootless=True)
         uid = int(os.environ.get("SUDO_UID") or 0)
-        gid = int(os.environ.get("SUDO_GID") or 0)
+        if not uid:
+            return cls(0, 0, is_rootless=False)
+        gid = int(os.environ.get("SUDO_GID") or pwd.getpwuid(uid).pw_gid)
         return cls(uid, gid, is_rootless=False)
+
+    @property
+    def uses_sudo(self) -> bool:
+        """Whether ``ctl`` is the host's root, and the program must not be."""
+        return bool(self.uid) and not self.is_rootless
+
+    @property
+    def owner(self) -> rules.Owner:
+        """The user's IDs in the user namespace of ``ctl``."""
+        return rules.Owner(0, 0) if self.is_rootless else rules.Owner(self.uid, self.gid)
 
 
 class Program:
     """The parent's side. ``namespace`` is a descriptor of the program's mount namespace."""
 
-    def __init__(self, command: Sequence[str], user: User) -> None:
+    def __init__(self, command: Sequence[str], user: User, cluster: Cluster) -> None:
         """Fork the process. The caller must have only one thread. Raises Failure."""
         self._user = user
         self._socket, child_socket = socket.socketpair()
         self.pid = os.fork()
         if self.pid == 0:
             self._socket.close()
-            _run_child(child_socket, command, user)
+            _run_child(child_socket, command, user, cluster)
         child_socket.close()
         self._await_step()
         self.namespace = os.open(f"/proc/{self.pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
@@ -93,7 +110,7 @@ def _move_root(identity_map: str, own: int) -> str:
     return "".join([f"{own} 0 1\n", *identity_map.splitlines(keepends=True)[1:]])
 
 
-def _run_child(parent: socket.socket, command: Sequence[str], user: User) -> NoReturn:
+def _run_child(parent: socket.socket, command: Sequence[str], user: User, cluster: Cluster) -> NoReturn:
     step, code = "create a mount namespace", 1
     try:
         directory = Path.cwd()
@@ -103,9 +120,24 @@ def _run_child(parent: socket.socket, command: Sequence[str], user: User) -> NoR
         size_bytes = int.from_bytes(_receive(parent, 4))
         replica = InterceptResponse.Replica.FromString(_receive(parent, size_bytes))
         step = "enter the container"
-        variables = _enter_container(replica, directory, user)
+        host = _host_variables(user)
+        variables = _merge_variables(host, replica, cluster)
+        own_paths = [os.path.realpath(path) for path in rules.user_paths(str(directory), host)]
+        homes = _find_homes(user, host)
+        shadows = Shadows()
+        umask = os.umask(0o022)
+        volumes = _enter_container(replica, own_paths, user, shadows)
+        step = "replace the kubeconfig"
+        config = build_kubeconfig(cluster, variables, has_token=os.access(TOKEN, os.F_OK))
+        files = [directory / file for file in kubeconfig_env_files()]
+        replace_kubeconfigs(config, user.owner, homes, files, shadows)
+        os.umask(umask)
         step = "become the user"
         _become(user, parent)
+        if user.uses_sudo:
+            for path in find_inaccessible(volumes):
+                remedy = "If the program needs it, run that as root: sudo env -u SUDO_UID ctl ..."
+                cli.echo(f"Warning: your user lacks permissions for {path}. {remedy}", err=True)
         os.chdir(directory)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
             signal.signal(number, signal.SIG_DFL)
@@ -129,24 +161,39 @@ def _receive(parent: socket.socket, size: int) -> bytes:
     return data
 
 
-def _enter_container(replica: InterceptResponse.Replica, directory: Path, user: User) -> dict[str, str]:
-    """Take the container's network, hostname and volumes. Returns the program's variables."""
+def _host_variables(user: User) -> dict[str, str]:
     host = dict(os.environ)
-    if user.uid and not user.is_rootless:  # sudo has set root's
+    if user.uses_sudo:  # it has set root's
         account = pwd.getpwuid(user.uid)
         host |= {"HOME": account.pw_dir, "USER": account.pw_name, "LOGNAME": account.pw_name}
+    return host
+
+
+def _find_homes(user: User, host: Mapping[str, str]) -> set[str]:
+    """Some clients take the home from the user database, and not from $HOME."""
+    homes = {host.get("HOME", "")}
+    with suppress(KeyError):
+        homes.add(pwd.getpwuid(user.uid).pw_dir)
+    return homes - {""}
+
+
+def _merge_variables(host: Mapping[str, str], replica: InterceptResponse.Replica, cluster: Cluster) -> dict[str, str]:
     pairs = (os.fsdecode(pair).partition("=") for pair in replica.environment)
     variables, withheld = rules.merge_environment(host, {name: value for name, _, value in pairs if name})
     if withheld:
         cli.echo(f"Note: the host's toolchain stays, so the program does not get {', '.join(withheld)}", err=True)
-    own_paths = [os.path.realpath(path) for path in rules.user_paths(str(directory), host)]
+    return variables | client_variables(cluster, variables)
+
+
+def _enter_container(
+    replica: InterceptResponse.Replica, own_paths: Sequence[str], user: User, shadows: Shadows
+) -> list[Path]:
+    """Take the container's network, hostname and volumes. Returns the paths of the volumes."""
     container = compat.pidfd_open(replica.stand_in_pid)
     setns(container, linux.CLONE_NEWNET | linux.CLONE_NEWUTS)
-    umask = os.umask(0o022)
-    for warning in add_volumes(container, replica.mount_points, own_paths):
-        cli.echo(f"Warning: {warning}", err=True)
-    os.umask(umask)
-    return variables
+    hide_host_account()
+    prepare = partial(map_owner, stand_in_pid=replica.stand_in_pid, user=user.owner) if user.uses_sudo else None
+    return add_volumes(container, replica.mount_points, own_paths, shadows, prepare)
 
 
 def _become(user: User, parent: socket.socket) -> None:
@@ -154,13 +201,11 @@ def _become(user: User, parent: socket.socket) -> None:
         unshare(linux.CLONE_NEWUSER)
     parent.sendall(DONE)
     _receive(parent, 1)  # it has written the ID maps
-    if not user.uid:
-        return
-    if not user.is_rootless:
-        this.prctl(linux.PR_SET_KEEPCAPS, 1)
+    if user.uses_sudo:
         os.initgroups(pwd.getpwuid(user.uid).pw_name, user.gid)
         os.setresgid(user.gid, user.gid, user.gid)
         os.setresuid(user.uid, user.uid, user.uid)
-    with suppress(PermissionError):  # AppArmor may deny capabilities in a new user namespace
-        this.set_capabilities(DAC_OVERRIDE, DAC_OVERRIDE, DAC_OVERRIDE)
-        this.set_ambient(DAC_OVERRIDE)
+    elif user.is_rootless:  # the capability applies only to the user's own and subordinate IDs
+        with suppress(PermissionError):  # AppArmor may deny capabilities in a new user namespace
+            this.set_capabilities(DAC_OVERRIDE, DAC_OVERRIDE, DAC_OVERRIDE)
+            this.set_ambient(DAC_OVERRIDE)

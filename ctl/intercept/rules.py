@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from fnmatch import fnmatchcase
 from pathlib import PurePosixPath
 from socket import IPPROTO_TCP
+from typing import NamedTuple
 
 from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.ctl.local.host.port_forwarder.sockets import FIRST_EPHEMERAL
@@ -27,6 +28,12 @@ TOOLCHAIN_VARIABLES = (
     *("RUBYOPT", "RUBYLIB", "GEM_*", "BUNDLE_*", "PERL5*", "PERLLIB", "PHPRC", "PHP_INI_*"),
 )
 """They select code to run. In a container, they refer to the toolchain of its image."""
+CLUSTER_VARIABLES = (
+    *("KUBECONFIG", "KUBERC", "KUBERNETES_*", "HELM_KUBE*", "HELM_NAMESPACE", "K8S_AUTH_*"),
+    *("KUBE_CONFIG*", "KUBE_CTX*", "KUBE_CONTEXT", "KUBE_HOST", "KUBE_TOKEN", "KUBE_CLIENT_*", "KUBE_CLUSTER_*"),
+    *("KNARR_SERVER", "KNARR_CA", "KNARR_CERT", "KNARR_KEY"),
+)
+"""On the host, they select the user's cluster or identity, so the program gets only the container's."""
 SYSTEM_PATHS = (
     *("/bin", "/sbin", "/lib*", "/nix", "/proc", "/sys", "/dev", "/run/user"),
     *(f"{prefix}/{name}" for prefix in ("/usr", "/usr/local") for name in ("bin", "sbin", "lib*", "include")),
@@ -41,6 +48,22 @@ ServicePort = tuple[int, int]
 """A protocol, such as ``socket.IPPROTO_TCP``, and a port number."""
 
 
+class Owner(NamedTuple):
+    """The user and the group of a file or a process."""
+
+    uid: int
+    gid: int
+
+
+def owner_in_volume(user: Owner, volume: Owner, container: Owner, groups: Collection[int]) -> Owner:
+    """Whose permissions the user of sudo has in a volume. ``groups`` are the container's supplementary groups."""
+    if volume.uid == user.uid:
+        return user
+    if container.uid == 0:  # it may use anyone's files, but a mount can give the user those of only one owner
+        return volume
+    return Owner(container.uid, volume.gid if volume.gid in groups else container.gid)
+
+
 def why_not_owner(user: int, runtime_user: int | None) -> str:
     """Why a user may not intercept; empty if they may. ``runtime_user`` is None if the socket refuses them."""
     if user == runtime_user:
@@ -53,8 +76,7 @@ def why_not_owner(user: int, runtime_user: int | None) -> str:
 def merge_environment(host: Mapping[str, str], container: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
     """The program's variables, and the names of the container's toolchain variables that it does not get."""
     withheld = sorted(name for name in container if _matches(name, TOOLCHAIN_VARIABLES))
-    merged = dict(host)
-    merged.pop("KUBECONFIG", None)  # clients prefer it to the service account
+    merged = {name: value for name, value in host.items() if not _matches(name, CLUSTER_VARIABLES)}
     for name, value in container.items():
         if name not in withheld and not _matches(name, SESSION_VARIABLES):
             merged[name] = value

@@ -9,9 +9,10 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from knarr.control.client import errors
-from knarr.cri_runtime.linux.mount_members import stop_members
+from knarr.cri_runtime.linux.mount_members import members, stop_members
 from knarr.ctl.intercept.program import Program
 from knarr.ctl.intercept.runtimes import Runtimes
+from knarr.ctl.intercept.signals import Signals
 from knarr.ctl.intercept.traffic import Traffic
 from knarr.ctl.intercept.workloads import Workload
 from knarr.ctl.lib.defaults import INTERCEPT_LOST_CODE
@@ -59,7 +60,7 @@ class Session:
             if now - listed_at > REPLICAS_POLL_S:
                 self._selectors = self._workload.selectors()
                 listed_at = now
-                if not self._selectors:
+                if not self._selectors and not self._workload.has_replicas():
                     fail(f"{name} no longer has a container")
             time.sleep(REPLICAS_POLL_S / 2 if is_announced else STOPPING_POLL_S)
             replicas = self._claim()
@@ -80,10 +81,10 @@ class Session:
             traffic = Traffic(self._program.namespace, replica.stand_in_pid, replica.is_host_network, gets_traffic)
             self._program.start(replica)
             try:
-                asyncio.run(self._serve(traffic, replica, (stand_in, program)))
+                asyncio.run(self._serve(traffic, replica, stand_in, program))
             finally:
                 is_lost = _has_exited(stand_in)
-                for number in (signal.SIGINT, signal.SIGTERM):
+                for number in (signal.SIGINT, signal.SIGTERM, signal.SIGUSR1):
                     signal.signal(number, signal.SIG_IGN)
                 stop_members(self._program.namespace, GRACE_S)
         code = self._program.wait()
@@ -93,26 +94,36 @@ class Session:
         cli.echo(f"The program has exited with code {code}, so {self._workload.name} starts again.", err=True)
         return code
 
-    async def _serve(self, traffic: Traffic, primary: Replica, pidfds: tuple[int, ...]) -> None:
+    async def _serve(self, traffic: Traffic, primary: Replica, stand_in: int, program: int) -> None:
         """Return when one of the processes has exited, or ``ctl`` is asked to stop."""
         loop = asyncio.get_running_loop()
-        is_over = asyncio.Event()
-        for pidfd in pidfds:
-            loop.add_reader(pidfd, is_over.set)
-        for number in (signal.SIGTERM, signal.SIGHUP):
-            if signal.getsignal(number) != signal.SIG_IGN:
-                loop.add_signal_handler(number, is_over.set)
-        # The terminal sends these to the program too, which decides what they mean.
-        for number in (signal.SIGINT, signal.SIGQUIT):
-            loop.add_signal_handler(number, lambda: None if _is_in_foreground() else is_over.set())
+        signals = Signals()
+        loop.add_reader(stand_in, signals.stop.set)
         async with asyncio.TaskGroup() as tasks:
             followers = [
                 tasks.create_task(_follow_ports(traffic)),
                 tasks.create_task(self._follow_replicas(traffic, primary)),
+                tasks.create_task(self._follow_program(program, signals)),
             ]
-            await is_over.wait()
+            await signals.stop.wait()
             for task in followers:
                 task.cancel()
+
+    async def _follow_program(self, pidfd: int, signals: Signals) -> None:
+        loop = asyncio.get_running_loop()
+        has_exited = asyncio.Event()
+        loop.add_reader(pidfd, has_exited.set)
+        await has_exited.wait()
+        loop.remove_reader(pidfd)
+        # Ctrl-C ends a wrapper such as a shell script at once, while its child still cleans up.
+        await asyncio.sleep(STOPPING_POLL_S)  # for the handler of that Ctrl-C
+        interrupts = signals.interrupts
+        deadline = time.monotonic() + GRACE_S
+        while interrupts and interrupts == signals.interrupts and time.monotonic() < deadline:
+            if not any(map(_is_in_own_group, members(self._program.namespace))):
+                break
+            await asyncio.sleep(PORTS_POLL_S)
+        signals.stop.set()
 
     async def _follow_replicas(self, traffic: Traffic, primary: Replica) -> None:
         while True:
@@ -137,7 +148,7 @@ def _has_exited(pidfd: int) -> bool:
     return bool(select.select([pidfd], [], [], 0)[0])
 
 
-def _is_in_foreground() -> bool:
-    with suppress(OSError), Held(os.open("/dev/tty", os.O_RDONLY | os.O_CLOEXEC)) as terminal:
-        return os.tcgetpgrp(terminal) == os.getpgrp()
+def _is_in_own_group(pid: int) -> bool:
+    with suppress(ProcessLookupError):
+        return os.getpgid(pid) == os.getpgrp()
     return False

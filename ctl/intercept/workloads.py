@@ -13,23 +13,31 @@ from knarr.ctl.intercept.rules import ServicePort
 from knarr.ctl.intercept.runtimes import Runtimes
 from knarr.ctl.lib.errors import fail
 from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.rpc.blocking_client import run_blocking
 
 PROTOCOLS = {"": IPPROTO_TCP, "tcp": IPPROTO_TCP, "udp": IPPROTO_UDP}
+JOB_INDEX = "batch.kubernetes.io/job-completion-index"
 ENGINE_PREFIX = "container/"
 COMPOSE_LABELS = tuple(f"com.docker.compose.{name}" for name in ("project", "service", "oneoff"))
 
 
 class Workload(Protocol):
-    """All replicas of one container. The methods block, and raise CtlError or ApiError."""
+    """The interchangeable replicas of one container. The methods block, and raise CtlError or ApiError."""
 
     name: str
+    namespace: str
+    note: str
+    """Which replica is intercepted, if there are others that are not."""
     ports: set[ServicePort]
     """They are read only once, so that a later change in the API cannot expose another port of the program."""
 
     def selectors(self) -> list[dict[str, str]]:
         """The CRI labels of each replica that exists now."""
+
+    def has_replicas(self) -> bool:
+        """Whether any replica exists, intercepted or not."""
 
     def start(self) -> None:
         """Start the replicas that would otherwise stay stopped. They are claimed, so their programs do not run."""
@@ -68,7 +76,10 @@ class PodWorkload:
         if not isinstance(owner, core.Pod) and f"{owner.DESCRIPTOR.name.lower()}s" not in (*WORKLOADS, "replicasets"):
             fail(f"{self.name} is not a workload: name a Deployment, a StatefulSet, a DaemonSet, a Job or a pod")
         pods = self._list_pods()
-        self.pods = pods
+        self.namespace = owner.metadata.namespace
+        self.note = ""
+        self._identity: str | None = None
+        self.pods = self._select(pods)
         if not pods:
             fail(f"{self.name} has no pods: scale it up, or see 'ctl why {self.name}'")
         self._container = container_of(pods[0], container)
@@ -80,10 +91,28 @@ class PodWorkload:
     def selectors(self) -> list[dict[str, str]]:
         """See :class:`Workload`."""
         container = {"io.kubernetes.container.name": self._container}
-        return [{"io.kubernetes.pod.uid": pod.metadata.uid, **container} for pod in self._list_pods()]
+        return [{"io.kubernetes.pod.uid": pod.metadata.uid, **container} for pod in self._select(self._list_pods())]
+
+    def has_replicas(self) -> bool:
+        """See :class:`Workload`."""
+        return bool(self._list_pods())
 
     def start(self) -> None:
         """Nothing to do: the kubelet starts them."""
+
+    def _select(self, pods: Sequence[core.Pod]) -> list[core.Pod]:
+        """The pods that the program stands for. The first choice lasts, because the program has that pod's volumes."""
+        if self._identity is None:
+            self._identity = choose_identity(self._owner, pods)
+        if self._identity is None:
+            return []
+        selected = [pod for pod in pods if identity_of(self._owner, pod) == self._identity]
+        if 0 < len(selected) < len(pods):
+            self.note = (
+                f"the program replaces only pod/{selected[0].metadata.name}, because each pod has its own identity "
+                "and data. To replace another, run 'ctl intercept pod/NAME'"
+            )
+        return selected
 
     def _list_pods(self) -> list[core.Pod]:
         owner, namespace = self._owner, self._owner.metadata.namespace
@@ -105,6 +134,23 @@ def is_replica(pod: core.Pod, controllers: Sequence[Any]) -> bool:
     return is_own and not meta.is_deleting(pod) and not meta.pod_is_finished(pod)
 
 
+def identity_of(owner: Any, pod: core.Pod) -> str | None:
+    """What distinguishes a pod from the other replicas: empty if nothing does, None if it is not known yet. Pure."""
+    if isinstance(owner, apps.StatefulSet):
+        return pod.metadata.name
+    if isinstance(owner, apps.DaemonSet):
+        return pod.spec.nodeName or None
+    return pod.metadata.annotations.get(JOB_INDEX, "") if isinstance(owner, batch.Job) else ""
+
+
+def choose_identity(owner: Any, pods: Sequence[core.Pod]) -> str | None:
+    """The identity of the pods that the program replaces; None if no pod has one yet. Pure."""
+    if isinstance(owner, apps.StatefulSet):  # also while a rollout replaces that pod
+        return f"{owner.metadata.name}-{owner.spec.ordinals.start}"
+    identities = (identity_of(owner, pod) for pod in pods)
+    return min((identity for identity in identities if identity is not None), default=None)
+
+
 def ports_of(pod: core.Pod, container: str, services: Sequence[core.Service]) -> Iterator[ServicePort]:
     """The ports that a container declares, and those to which Services send the pod's traffic. Pure."""
     specs = [spec for spec in pod.spec.containers if spec.name == container]
@@ -123,6 +169,8 @@ class EngineWorkload:
     def __init__(self, client: engine.Client, name: str) -> None:
         self._client = client
         self.name = f"{ENGINE_PREFIX}{name}"
+        self.namespace = ""
+        self.note = ""
         details = client.inspect_container(engine.path_of(name))
         self._id = details["Id"]
         labels = details["Config"].get("Labels") or {}
@@ -135,6 +183,10 @@ class EngineWorkload:
     def selectors(self) -> list[dict[str, str]]:
         """See :class:`Workload`."""
         return [{"dev.knarr/container": summary["Id"]} for summary in self._list()]
+
+    def has_replicas(self) -> bool:
+        """See :class:`Workload`."""
+        return bool(self._list())
 
     def start(self) -> None:
         """See :class:`Workload`."""

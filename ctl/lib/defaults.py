@@ -13,6 +13,8 @@ UNFINISHED = ".scratch-unfinished"
 """The records of unfinished commands in a state directory. Every release purges an entry with this prefix."""
 INTERCEPT_LOST_CODE = 75
 """The exit code of ``ctl intercept`` if the container was stopped or replaced: EX_TEMPFAIL of sysexits.h."""
+INTERCEPT_KUBECONFIG = "/etc/knarr-intercept/config"
+"""The kubeconfig of the workload's service account. Only the program of ``ctl intercept`` sees it."""
 INTERCEPT_PARENT_VARIABLE = "_KNARR_INTERCEPT_PARENT"
 """The pid of the ``ctl dev`` that has started ``ctl intercept``, and whose exit also ends it."""
 

@@ -15,18 +15,18 @@ class IdSwap:
 NO_SWAP = IdSwap()
 
 
-def _swap(number: int, kept: int) -> int:
-    return {0: kept, kept: 0}.get(number, number)
+def _swap(number: int, kept: int, other: int = 0) -> int:
+    return {other: kept, kept: other}.get(number, number)
 
 
-def swapped_map(parent_map: str, kept: int) -> str:
-    """The uid_map or gid_map of a namespace that has all IDs of its parent, with ``kept`` and 0 exchanged."""
+def swapped_map(parent_map: str, kept: int, other: int = 0) -> str:
+    """The uid_map or gid_map of a namespace that has all IDs of its parent, with ``kept`` and ``other`` exchanged."""
     lines = []
     for line in parent_map.splitlines():  # the kernel refuses a range that spans two of the parent's
         start, _, count = map(int, line.split())
         limit = start + count
-        for end in sorted({1, kept, kept + 1, limit}):
+        for end in sorted({other, other + 1, kept, kept + 1, limit}):
             if start < end <= limit:
-                lines.append(f"{start} {_swap(start, kept)} {end - start}\n")
+                lines.append(f"{start} {_swap(start, kept, other)} {end - start}\n")
                 start = end
     return "".join(lines)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from e2e import test_dev
 from e2e.test_dev import CREATE_TOOLS, TIMEOUT_S, Directory, Host, Output, mainly_on
+from support.emulated_terminal import in_terminal
 from support.rootless_host import USER
 from support.waiting import until
 
@@ -236,6 +237,107 @@ def test_a_crashing_workload_can_be_intercepted_and_scaled_and_deleted(project: 
         ctl(project, f"delete pod {first}")
         assert output.process.wait(TIMEOUT_S) == 75
     assert project.sh("python3 ask.py 127.0.0.1:5678") == "none\n"
+
+
+CLIENTS = """
+whoami="auth whoami -o jsonpath={.status.userInfo.username}"
+echo "kubectl $(kubectl $whoami 2>&1)"
+echo "home $(env -u KUBECONFIG kubectl $whoami 2>&1)"
+echo "profile $(KUBECONFIG=other.json kubectl $whoami 2>&1)"
+echo "ctl $(ctl get secrets 2>&1)"
+echo "helm $(helm list 2>&1)"
+echo "python $(python3 -c 'from kubernetes import client, config
+config.load_kube_config("~/.kube/config")
+client.CoreV1Api().list_node()' 2>&1 | tr -d '\n')"
+"""
+OTHER_SERVER = "http://127.0.0.1:8002"
+OTHER_CONFIG = {
+    "current-context": "work",
+    "contexts": [{"name": "work", "context": {"cluster": "work"}}],
+    "clusters": [{"name": "work", "cluster": {"server": OTHER_SERVER}}],
+}
+
+
+@pytest.mark.needs("kubectl", "helm")
+@pytest.mark.parametrize(
+    "target",
+    ["pod/client", *(pytest.param(name, marks=pytest.mark.long) for name in ("pod/tokenless", "container/plain"))],
+)
+def test_no_client_uses_the_users_own_cluster(project: Directory, target: str) -> None:
+    project.save("clients.sh", CLIENTS)
+    for name in ("other.json", ".kube/config"):
+        project.save(name, json.dumps(OTHER_CONFIG))
+    kind, name = target.split("/")
+    has_token = name == "client"
+    if kind == "pod":
+        apply(project, named("Pod", name, spec=client_pod()["spec"] | {"automountServiceAccountToken": has_token}))
+    else:
+        project.sh(f"ctl container create --name {name} tools python3 -c 'import signal; signal.pause()'")
+    variables = f"HOME=$PWD KUBECONFIG=other.json HELM_KUBEAPISERVER={OTHER_SERVER}"
+    try:
+        printed = project.sh(
+            f'eval "$(ctl env)"; {variables} ctl -n {project.path.name} intercept {target} -- sh clients.sh'
+        )
+    finally:
+        if kind == "container":
+            project.sh(f"ctl container rm --force {name}")
+    expected = f"system:serviceaccount:{project.path.name}:default" if has_token else r"(127.0.0.1:1|port=1)\b"
+    for client in ("kubectl", "home", "profile", "ctl", "helm", "python"):
+        assert re.search(f"^{client} .*{expected}", printed, re.M), printed
+    assert json.loads((project.path / ".kube/config").read_text()) == OTHER_CONFIG
+
+
+@pytest.mark.parametrize("uid", [1234, pytest.param(0, marks=pytest.mark.long)])
+def test_the_program_can_write_to_its_volumes_but_not_to_roots_files(project: Directory, uid: int) -> None:
+    pod = client_pod()
+    pod["spec"] |= {"securityContext": {"runAsUser": uid}, "volumes": [{"name": "rows", "emptyDir": {}}]}
+    pod["spec"]["containers"][0]["volumeMounts"] = [{"name": "rows", "mountPath": "/rows"}]
+    apply(project, pod)
+    ctl(project, "wait pod/client --for=condition=Ready --timeout=2m")
+    ctl(project, "exec client -- sh -c 'umask 077; echo pod >/rows/old'")
+    (project.path / "roots").touch(0o600)
+    script = "id -u; echo host >>/rows/old; cat /rows/old; cat roots; echo changed >roots; test -r $KUBECONFIG"
+    sudo = f"SUDO_UID={USER} SUDO_GID={USER}"
+    printed = project.sh(f"{sudo} ctl -n {project.path.name} intercept pod/client -- sh -c '{script}'")
+    assert printed.startswith(f"{USER}\npod\nhost\n")
+    assert printed.count("roots: Permission denied") == 2
+
+
+def test_the_other_pods_of_a_stateful_set_keep_their_traffic(project: Directory) -> None:
+    stateful_set = deployment(2) | {"kind": "StatefulSet"}
+    apply(project, stateful_set, client_pod())
+    ctl(project, "rollout status statefulset/api --timeout=2m")
+    first, second = (f"{pod['status']['podIP']}:8000" for pod in api_pods(project))
+    command = "sh", "-c", "exec python3 server.py $HOSTNAME 0.0.0.0"
+    with started(project, "intercept", "statefulset/api", "--", *command) as output:
+        output.expect("replaces only pod/api-0")
+        await_responses(project, {first: "api-0 variable", second: "pod variable"})
+
+
+CLEANS_UP = """
+import signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+print("it runs", flush=True)
+signal.sigwait([signal.SIGINT])
+print("it has saved", input(), flush=True)
+signal.pause()
+"""
+
+
+def test_only_a_second_ctrl_c_stops_the_cleanup_of_a_local_service(project: Directory) -> None:
+    project.save("k8s/api.yaml", json.dumps(deployment()))
+    project.save("program.py", CLEANS_UP)
+    argv = [*project.host.as_user, "env", "--default-signal=INT", f"--chdir={project.path}"]
+    argv += ["ctl", "-n", project.path.name, "dev", "--local", "api", "--", "python3", "program.py"]
+    with in_terminal(argv) as terminal:
+        terminal.expect("it runs")
+        terminal.press("\x03")
+        terminal.expect("Press Ctrl-C again")
+        terminal.press("everything\r")
+        terminal.expect("it has saved everything")
+        terminal.press("\x03")
+        assert terminal.process.wait(TIMEOUT_S) == 130
+        terminal.expect("exited with code 143")
 
 
 COMPOSE = """

@@ -1,21 +1,30 @@
 """The decisions of ``ctl intercept``: who may use it, and what a workload's spec may do to a program of the host."""
 
+import asyncio
+import json
+import signal
 from socket import IPPROTO_TCP as TCP
 from socket import IPPROTO_UDP as UDP
 
 import pytest
+from support.waiting import until_async
 
-from knarr.ctl.intercept import rules
+from knarr.ctl.client import config_source
+from knarr.ctl.client.context import Context
+from knarr.ctl.intercept import cluster_access, rules, signals
 from knarr.ctl.intercept.command import parse_port
 from knarr.ctl.intercept.program import id_map
 from knarr.ctl.intercept.traffic import plan_ports
-from knarr.ctl.intercept.workloads import is_replica, ports_of
+from knarr.ctl.intercept.workloads import JOB_INDEX, choose_identity, identity_of, is_replica, ports_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
 
 HOST = {"PATH": "/opt/conda/bin:/usr/bin", "HOME": "/home/ada", "VIRTUAL_ENV": "/srv/venv", "KUBECONFIG": "/admin"}
+CLUSTER = cluster_access.Cluster("/state", "shop")
+IN_POD = {"KUBERNETES_SERVICE_HOST": "10.96.0.1", "KUBERNETES_SERVICE_PORT": "443"}
 
 
 def test_only_the_user_of_the_runtime_may_intercept() -> None:
@@ -113,6 +122,88 @@ def test_the_ports_of_a_workload_include_those_of_its_services() -> None:
 def test_an_invalid_port_is_refused(text: str) -> None:
     with pytest.raises(CtlError, match="such as 8000"):
         parse_port(text)
+
+
+@pytest.mark.parametrize("name", ["KUBERNETES_MASTER", "KUBERNETES_SERVICE_HOST", "HELM_KUBETOKEN", "KUBE_CONFIG_PATH"])
+def test_no_variable_of_the_host_selects_a_cluster(name: str) -> None:
+    assert rules.merge_environment({name: "production"}, {})[0] == {}
+
+
+@pytest.mark.parametrize(
+    ("variables", "has_token", "server"),
+    [
+        (IN_POD, True, "https://10.96.0.1:443"),
+        (IN_POD, False, cluster_access.NO_SERVER),
+        ({}, True, cluster_access.NO_SERVER),
+    ],
+)
+def test_the_kubeconfig_has_the_service_account_or_no_cluster(variables: dict, has_token: bool, server: str) -> None:
+    config = cluster_access.build_kubeconfig(CLUSTER, variables, has_token)
+    assert [entry["cluster"]["server"] for entry in config["clusters"]] == [server]
+    assert config["contexts"][0]["context"]["namespace"] == "shop"
+
+
+def test_clients_use_that_kubeconfig_and_bypass_the_hosts_proxy() -> None:
+    added = cluster_access.client_variables(CLUSTER, IN_POD | {"https_proxy": "proxy", "no_proxy": "intranet"})
+    assert added["KUBECONFIG"] == "/etc/knarr-intercept/config"
+    assert added["NO_PROXY"] == added["no_proxy"] == "intranet,10.96.0.1"
+
+
+def test_ctl_prefers_that_kubeconfig_to_the_administrators(tmp_path, monkeypatch) -> None:
+    path = tmp_path / "account"
+    config = cluster_access.build_kubeconfig(CLUSTER._replace(state_dir=str(tmp_path)), IN_POD, has_token=True)
+    path.write_text(json.dumps(config))
+    (tmp_path / "config").write_text(json.dumps(config))
+    monkeypatch.setattr(config_source, "INTERCEPT_KUBECONFIG", str(path))
+    monkeypatch.setenv("KUBECONFIG", str(path))
+    monkeypatch.setenv("KNARR_STATE_DIR", str(tmp_path))
+    assert config_source.source_of(Context(state_dir=str(tmp_path))).files == (path,)
+
+
+@pytest.mark.parametrize(
+    ("volume", "container", "expected"),
+    [
+        pytest.param((0, 0), (70, 70), (70, 70), id="not root's files"),
+        pytest.param((0, 2000), (70, 70), (70, 2000), id="fsGroup"),
+        pytest.param((70, 70), (0, 0), (70, 70), id="root container"),
+        pytest.param((1000, 0), (70, 70), (1000, 1000), id="the user's directory"),
+    ],
+)
+def test_sudo_grants_no_more_in_a_volume_than_the_container_has(volume, container, expected) -> None:
+    user = rules.Owner(1000, 1000)
+    assert rules.owner_in_volume(user, rules.Owner(*volume), rules.Owner(*container), [2000]) == expected
+
+
+@pytest.mark.parametrize(
+    ("owner", "expected"),
+    [
+        (apps.Deployment(), ["db-2", "db-1"]),
+        (apps.StatefulSet(metadata={"name": "db"}, spec={"ordinals": {"start": 1}}), ["db-1"]),
+        (apps.StatefulSet(metadata={"name": "db"}), []),
+        (apps.DaemonSet(), ["db-1"]),
+        (batch.Job(), ["db-1"]),
+    ],
+    ids=["Deployment", "StatefulSet", "first pod missing", "DaemonSet", "indexed Job"],
+)
+def test_one_program_replaces_only_interchangeable_pods(owner, expected: list[str]) -> None:
+    pods = [
+        core.Pod(metadata={"name": f"db-{index}", "annotations": {JOB_INDEX: index}}, spec={"nodeName": index})
+        for index in "21"
+    ]
+    chosen = choose_identity(owner, pods)
+    assert [pod.metadata.name for pod in pods if identity_of(owner, pod) == chosen] == expected
+
+
+@pytest.mark.parametrize(("names", "stops"), [("SIGUSR1", True), ("SIGINT SIGUSR1", False), ("SIGINT SIGTERM", True)])
+async def test_the_exit_of_dev_does_not_stop_a_cleanup(monkeypatch, capsys, names: str, stops: bool) -> None:
+    handlers = {}
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", handlers.__setitem__)
+    monkeypatch.setattr(signals, "_is_in_foreground", lambda: True)
+    state = signals.Signals()
+    for name in reversed(names.split()):
+        handlers[signal.Signals[name]]()
+    await until_async(lambda: state.stop.is_set() or capsys.readouterr().err, "a decision")
+    assert state.stop.is_set() is stops
 
 
 def test_the_user_has_their_own_id_again() -> None:

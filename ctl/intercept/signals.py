@@ -1,0 +1,55 @@
+"""Decides which signals end an interception.
+
+| signal | effect |
+| --- | --- |
+| SIGTERM, SIGHUP | the program is stopped |
+| SIGINT, SIGQUIT in a terminal's foreground | none: the program has got it too, and decides what it means |
+| SIGINT, SIGQUIT otherwise | the program is stopped |
+| SIGUSR1, which ``ctl dev`` sends when it exits | the program is stopped, unless it is handling a Ctrl-C |
+"""
+
+import asyncio
+import os
+import signal
+from contextlib import suppress
+
+from knarr.ctl.lib.parsing import cli
+from knarr.linux.paths import Held
+
+REORDER_S = 0.2
+"""Signals that are pending together reach their handlers in any order."""
+
+
+class Signals:
+    """Handles the signals in the running event loop."""
+
+    def __init__(self) -> None:
+        self.stop = asyncio.Event()
+        """It is set when the program must be stopped."""
+        self.interrupts = 0
+        """How many signals the terminal has sent."""
+        loop = asyncio.get_running_loop()
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) != signal.SIG_IGN:
+                loop.add_signal_handler(number, self.stop.set)
+        for number in (signal.SIGINT, signal.SIGQUIT):
+            loop.add_signal_handler(number, self._on_interrupt)
+        loop.add_signal_handler(signal.SIGUSR1, lambda: loop.call_later(REORDER_S, self._on_parent_exit))
+
+    def _on_interrupt(self) -> None:
+        if _is_in_foreground():
+            self.interrupts += 1
+        else:
+            self.stop.set()
+
+    def _on_parent_exit(self) -> None:
+        if self.interrupts:
+            cli.echo("Waiting for the program to exit. Press Ctrl-C again to stop it.", err=True)
+        else:
+            self.stop.set()
+
+
+def _is_in_foreground() -> bool:
+    with suppress(OSError), Held(os.open("/dev/tty", os.O_RDONLY | os.O_CLOEXEC)) as terminal:
+        return os.tcgetpgrp(terminal) == os.getpgrp()
+    return False

@@ -1,0 +1,49 @@
+"""Under sudo, gives the user the container's permissions in its volumes, with ID-mapped mounts.
+
+A capability such as CAP_DAC_OVERRIDE would apply to all files of the host.
+"""
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.cri_runtime.linux.user_namespace import create_user_namespace
+from knarr.ctl.intercept.rules import Owner, owner_in_volume
+from knarr.linux import procfs
+from knarr.linux.constants import MOUNT_ATTR_IDMAP, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOSUID
+from knarr.linux.id_swap import swapped_map
+from knarr.linux.mount import mount_setattr
+from knarr.linux.paths import Held
+
+
+def map_owner(tree: int, stand_in_pid: int, user: Owner) -> None:
+    """Let the user and the container's user trade places in a detached mount, if that is possible. Raises OSError."""
+    status = procfs.status(stand_in_pid)
+    container = Owner(int(status["Uid"].split()[0]), int(status["Gid"].split()[0]))
+    groups = [int(group) for group in status["Groups"].split()]
+    top = os.fstat(tree)
+    owner = owner_in_volume(user, Owner(top.st_uid, top.st_gid), container, groups)
+    if owner == user:
+        return
+    maps = {
+        "uid": swapped_map(procfs.read("self", "uid_map"), user.uid, owner.uid),
+        "gid": swapped_map(procfs.read("self", "gid_map"), user.gid, owner.gid),
+    }
+    # It depends on the kernel and the file system. ``find_inaccessible`` reports the consequences.
+    with suppress(OSError), Held(create_user_namespace(maps)) as namespace:
+        mount_setattr(tree, MOUNT_ATTR_IDMAP | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV, userns=namespace)
+
+
+def find_inaccessible(volumes: Iterable[Path]) -> Iterator[Path]:
+    """For each volume, the first path at its top level that this process cannot use."""
+    for volume in volumes:
+        try:
+            entries = sorted(volume.iterdir()) if volume.is_dir() else [volume]
+            denied = [entry for entry in entries if entry.exists() and not os.access(entry, os.R_OK)]
+            is_writable = volume.is_dir() and not os.statvfs(volume).f_flag & os.ST_RDONLY
+            if is_writable and not os.access(volume, os.W_OK):
+                denied = [volume]
+        except PermissionError:
+            denied = [volume]
+        yield from denied[:1]
