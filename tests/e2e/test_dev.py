@@ -87,7 +87,11 @@ class Directory:
     def save(self, name: str, text: str) -> None:
         """Replace a file as an editor does."""
         path = self.path / name
-        path.parent.mkdir(parents=True, exist_ok=True)
+        for directory in reversed(path.parents):
+            if not directory.exists():
+                directory.mkdir()
+                if not self.host.is_root:
+                    os.chown(directory, USER, USER)
         draft = path.with_name(f".{path.name}.swp")
         draft.write_text(text)
         os.chown(draft, USER, USER)
