@@ -91,7 +91,8 @@ class Platform(Kernel):
         if ranges := id_mapping.subordinate_ranges():
             from knarr.ctl.local.host.rootless.namespaces import keeper_command
 
-            with subprocess.Popen(keeper_command("doctor", CLONE_NEWUSER), stdout=subprocess.PIPE) as keeper:
+            argv = keeper_command("doctor", CLONE_NEWUSER)
+            with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as keeper:
                 try:
                     if keeper.stdout and keeper.stdout.readline() == b"0\n":
                         id_mapping.write_maps(keeper.pid, ranges)

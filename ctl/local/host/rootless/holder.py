@@ -1,7 +1,8 @@
 """The namespace keeper, which keeps a cluster's namespaces alive: ``python -I -S holder.py STATE_DIR FLAGS [PID]``.
 
-It creates the namespaces in FLAGS, or joins those of PID. It prints one line, the errno, and then only waits. Running
-keepers are recognized by this file's name, also across upgrades.
+It creates the namespaces in FLAGS, or joins those of PID. It prints one line, the errno, and then only waits. A byte
+on its standard input confirms that its pid is recorded. Without that it exits, because no command could find it.
+Running keepers are recognized by this file's name, also across upgrades.
 """
 
 import ctypes
@@ -17,7 +18,7 @@ def main(flags: int, member: int = 0) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     failed = libc.setns(compat.pidfd_open(member), flags) if member else libc.unshare(flags)
     print(ctypes.get_errno() if failed else 0, flush=True)
-    if not failed:
+    if not failed and os.read(0, 1):
         signal.pause()
 
 

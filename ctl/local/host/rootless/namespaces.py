@@ -18,6 +18,9 @@ it. The first command starts the keeper, and the last command kills it once the 
 | entry | neither is alive | stop orphaned pods, start a keeper in new namespaces, join them and set them up |
 | exit | not needed, and no other command is inside | kill the keeper and everything else in its namespaces |
 
+No keeper runs without a record: a new one exits unless its command confirms the record, and a purge kills the keeper
+before it removes the record.
+
 By default the namespaces are needed while the cluster has settings and a directory of sockets. Each entry also makes
 sure that the port forwarder (``knarr.ctl.local.host.port_forwarder``) is running.
 
@@ -149,21 +152,26 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     is_needed = is_used or (lambda: layout.settings.exists() and (layout.run.exists() or record.has_sockets()))
-    with Held(file), Held(os.open(layout.state_dir, os.O_RDONLY | os.O_CLOEXEC)) as directory:
+    with Held(file), Held(os.open(layout.state_dir, os.O_RDONLY | os.O_CLOEXEC)) as directory, ExitStack() as stack:
         fcntl.flock(directory, fcntl.LOCK_EX)  # one command at a time starts or stops the keeper
         record = read_record(layout)
+        namespace = _hold_mount_namespace(record.holder, stack)
         try:
             if _is_alone(file) and not is_needed():  # a logout has removed the sockets of a cluster that ran
-                _destroy_namespaces(record.holder)
+                _destroy_namespaces(namespace)
             fcntl.flock(file, fcntl.LOCK_SH)
-            record = _enter(layout, record)
-            os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
+            keeper_input, confirmation = os.pipe()
+            with Held(keeper_input), Held(confirmation):
+                record = _enter(layout, record, keeper_input)
+                namespace = _hold_mount_namespace(record.holder, stack)
+                os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
+                os.write(confirmation, b"+")
             fcntl.flock(directory, fcntl.LOCK_UN)
             yield
         finally:
             fcntl.flock(directory, fcntl.LOCK_EX)
             if _is_alone(file) and not is_needed():
-                _destroy_namespaces(record.holder)
+                _destroy_namespaces(namespace)
                 _clean_up(layout, is_new or is_used is not None)
 
 
@@ -176,13 +184,13 @@ def _is_alone(file: int) -> bool:
     return True
 
 
-def _enter(layout: Layout, before: Record) -> Record:
+def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
     """Join the cluster's namespaces, creating them first if there are none. Raises LocalClusterError."""
     record, is_fresh = before, False
     if not before.holder.alive():
         if is_fresh := not (member := _surviving_component(layout)):
             _stop_orphaned_pods(layout)
-        record = _start_keeper(layout, before, member)
+        record = _start_keeper(layout, before, member, keeper_input)
     is_new_keeper = record is not before
     if record.has_cgroup and not record.has_stop_unit:
         record = replace(record, has_stop_unit=stop_unit.start(layout, cgroup.scope_of(record.pid).name))
@@ -238,7 +246,7 @@ def keeper_command(label: str, flags: int, member: int = 0) -> list[str]:
     return [*launcher(), sys.executable, "-I", "-S", str(KEEPER_SCRIPT), label, str(flags), str(member)]
 
 
-def _start_keeper(layout: Layout, before: Record, member: int) -> Record:
+def _start_keeper(layout: Layout, before: Record, member: int, keeper_input: int) -> Record:
     """Start a keeper for new namespaces, or for those of the process ``member``. Raises LocalClusterError."""
     ranges = before.ranges if member else id_mapping.subordinate_ranges()
     if before.ranges and not ranges:
@@ -249,7 +257,7 @@ def _start_keeper(layout: Layout, before: Record, member: int) -> Record:
     argv = [*scope, *keeper_command(str(layout.state_dir), NAMESPACES, member)]
     with memory_file() as errors:
         child = subprocess.Popen(
-            argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors, cwd="/", start_new_session=True
+            argv, stdin=keeper_input, stdout=subprocess.PIPE, stderr=errors, cwd="/", start_new_session=True
         )
         assert child.stdout is not None
         with child.stdout:
@@ -327,18 +335,34 @@ def _kept_visible(path: Path) -> Iterator[None]:
                 move_mount(tree, target)
 
 
-def _destroy_namespaces(keeper: Process) -> None:
+def stop_keeper(layout: Layout) -> None:
+    """Kill the keeper of a stopped cluster, if it has one. The namespaces last while a command is inside."""
+    keeper = read_record(layout).holder
+    if keeper.alive():
+        asyncio.run(processes.stop(keeper, 10, signal.SIGKILL))
+
+
+def _hold_mount_namespace(keeper: Process, stack: ExitStack) -> os.stat_result | None:
+    """The identity of the keeper's mount namespace, which is not reused until ``stack`` closes; None if it is dead."""
+    with suppress(OSError):
+        held = os.open(f"/proc/{keeper.pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
+        stack.callback(os.close, held)
+        if keeper.alive():  # checked afterwards, since another process may have got its pid
+            return os.fstat(held)
+    return None
+
+
+def _destroy_namespaces(namespace: os.stat_result | None) -> None:
     """Kill the keeper and the components in its mount namespace, and then stop the pods there."""
-    if not keeper.alive():
+    if namespace is None:
         return
-    with Path(f"/proc/{keeper.pid}/ns/mnt").open("rb") as held:  # while it is open, its inode is not reused
-        while left := list(_members_of(os.fstat(held.fileno()))):  # the supervisor restarts others until it is killed
-            pods = [process for process in left if _name_of(process.pid).startswith(POD_PREFIX)]
-            others = [process for process in left if process not in pods]
-            for process in others:
-                asyncio.run(processes.stop(process, 10, signal.SIGKILL))
-            if not others:  # no kubelet is left to restart them
-                _stop_pods(pods)
+    while left := list(_members_of(namespace)):  # the supervisor restarts others until it is killed
+        pods = [process for process in left if _name_of(process.pid).startswith(POD_PREFIX)]
+        others = [process for process in left if process not in pods]
+        for process in others:
+            asyncio.run(processes.stop(process, 10, signal.SIGKILL))
+        if not others:  # no kubelet is left to restart them
+            _stop_pods(pods)
 
 
 def _members_of(namespace: os.stat_result) -> Iterator[Process]:
