@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import redirect_stdout, suppress
+from contextlib import nullcontext, redirect_stdout, suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -67,9 +67,9 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
     name = config.name
     layout = named_clusters.layout_of(name)
     reservation = claim(f"cluster {layout.cgroup_root}")  # another command may be creating it
-    if reservation is None or layout.settings.exists():
-        raise CtlError(f'node(s) already exist for a cluster with the name "{name}"')
-    with reservation:
+    with reservation or nullcontext():
+        if reservation is None or layout.settings.exists():
+            raise CtlError(f'node(s) already exist for a cluster with the name "{name}"')
         check_unused(layout)
         contexts.check_replaceable(name, kubeconfig, output.warn)
         plan = translate(config, layout, _inspect_host(layout))

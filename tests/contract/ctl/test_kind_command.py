@@ -2,19 +2,25 @@
 
 import os
 import random
+import re
 import shutil
 import subprocess
+from contextlib import suppress
 
 import pytest
 import yaml
 from support import preloaded
 
-from knarr.ctl.admin.kind import config
-from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.admin.kind import config, lifecycle
+from knarr.ctl.lib.errors import CtlError, Failure
+from knarr.ctl.lib.parsing.parser import UsageError
+from knarr.ctl.local.state import named_clusters
+from knarr.ctl.main import run as run_ctl
 
 pytestmark = pytest.mark.needs("kind")
 
 DOCKER = """#!/bin/sh
+echo "$*" >>"$HOME/docker.log"
 case "$1" in
     -v) echo Docker version 28.0.0 ;;
     info) echo '{"CgroupVersion": "2", "MemoryLimit": true, "PidsLimit": true, "CPUShares": true}' ;;
@@ -126,3 +132,73 @@ def test_without_clusters_the_output_and_the_exit_code_are_the_same(environment,
     reference = run([shutil.which("kind")], line.split(), environment)
     own = preloaded.run(["knarr.ctl", "kind", *line.split()], "", environment)
     assert (own.returncode, own.stdout, own.stderr) == (reference.returncode, reference.stdout, reference.stderr)
+
+
+COMMANDS = [
+    *["delete cluster"] * 6,
+    *("delete clusters one two", "create cluster", "get nodes", "get kubeconfig", "export kubeconfig", "export logs"),
+    "load image-archive docker",
+]
+NAME_FLAGS = ["-n {}", "-n{}", "-n={}", "--name {}", "--name={}", "--name=", "-qn{}"]
+OTHER_FLAGS = ["-q", "--quiet=false", "-v 0", "-v0", "--verbosity=0", "--kubeconfig {}", "--kubeconfig={}"]
+RARE_FLAGS = [
+    *("--retain", "--internal", "--wait 1s", "--nodes={}", "-qn {}", "--nam {}", "--name", "-N {}"),
+    *("--context {}", "--cluster={}", "--namespace {}", "--state-dir {}", "-s {}"),  # ctl's own
+]
+NAMES = ["a", "b", "cluster", "delete"]
+KUBECONFIG = "contexts: [{}]".format(", ".join(f"{{name: kind-{name}}}" for name in [*NAMES, "kind", "e", "one"]))
+
+
+def generate_line(rng):
+    parts = rng.choice(COMMANDS).split()
+    for flags in rng.choices([NAME_FLAGS, OTHER_FLAGS, RARE_FLAGS], [5, 5, 1], k=rng.randint(1, 3)):
+        flag = rng.choice(flags).format(rng.choice(NAMES))
+        parts.insert(rng.randint(0, len(parts)), flag)
+    return " ".join(parts).split()
+
+
+def targets_of_kind(words, environment, home):
+    """The clusters about which kind asks docker, and the kubeconfigs from which it removes a context."""
+    (home / "docker.log").write_text("")
+    for name in NAMES:
+        (home / name).write_text(KUBECONFIG)
+    run([shutil.which("kind")], words, environment)
+    labels = re.findall(r"label=io.x-k8s.kind.cluster=(\S*)", (home / "docker.log").read_text())
+    clusters = {label or "kind" for label in labels}  # 'kind load' alone does not replace an empty name
+    return clusters, {name for name in NAMES if (home / name).read_text() != KUBECONFIG}
+
+
+def targets_of_ctl(words, monkeypatch):
+    clusters = set()
+    kubeconfigs = set()
+
+    def delete(name, kubeconfig):
+        clusters.add(name)
+        kubeconfigs.add(kubeconfig)
+
+    def create(requested, kubeconfig, *_):
+        delete(requested.name, kubeconfig)  # so does kind, when it has failed to create the cluster
+
+    monkeypatch.setattr(named_clusters, "find", clusters.add)
+    monkeypatch.setattr(lifecycle, "create", create)
+    monkeypatch.setattr(lifecycle, "delete", delete)
+    with suppress(UsageError, Failure):
+        run_ctl(["kind", *words])
+    return clusters, kubeconfigs - {None}
+
+
+def test_flags_in_any_position_and_spelling_select_the_same_targets(environment, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    rng = random.Random(int(os.environ.get("KNARR_TEST_SEED", "1")))
+    verdicts = []
+    for _ in range(int(os.environ.get("KNARR_TEST_LINES", "200"))):
+        words = generate_line(rng)
+        environment["KIND_CLUSTER_NAME"] = rng.choice(["", "e"])
+        monkeypatch.setenv("KIND_CLUSTER_NAME", environment["KIND_CLUSTER_NAME"])
+        expected_clusters, expected_kubeconfigs = targets_of_kind(words, environment, tmp_path)
+        clusters, kubeconfigs = targets_of_ctl(words, monkeypatch)
+        assert clusters == expected_clusters, words
+        if not {"--retain", "--name"} & {*words}:  # after these, kind may have no context to remove
+            assert kubeconfigs == expected_kubeconfigs, words
+        verdicts.append(bool(clusters))
+    assert 0.5 < sum(verdicts) / len(verdicts) < 0.95

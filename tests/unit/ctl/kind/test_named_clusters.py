@@ -1,12 +1,15 @@
 """Which directory a name may delete, and which ranges and node names a cluster may have."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import IPv4Network
 from itertools import combinations
 
 import pytest
 
+from knarr.ctl.admin.kind import lifecycle
 from knarr.ctl.admin.kind.lifecycle import delete
+from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
 from knarr.ctl.local.state import named_clusters, topology
 from knarr.ctl.local.state.errors import LocalClusterError
@@ -14,6 +17,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.ranges import NETWORKS, pod_range, service_range
 from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.main import run
 
 PLAIN = Settings("vm", "192.0.2.1")
 
@@ -99,3 +103,60 @@ def test_an_existing_cluster_keeps_its_ranges_and_its_nodes(changes):
     topology.check_unchanged(before, replace(before, pods=before.cluster_cidr, nodes=3, node_specs="3:name=a"))
     with pytest.raises(LocalClusterError, match="only a new cluster"):
         topology.check_unchanged(before, replace(before, **changes))
+
+
+@pytest.mark.parametrize("line", ["-n other delete cluster", "delete -nother cluster", "--name=other delete cluster"])
+def test_a_name_may_precede_the_command(monkeypatch, line):
+    deleted = []
+    monkeypatch.setattr(lifecycle, "delete", lambda name, kubeconfig: deleted.append(name))
+    run(["kind", *line.split()])
+    assert deleted == ["other"]
+
+
+def test_deleting_all_clusters_spares_those_without_a_name(parent, monkeypatch):
+    store(parent / "named", "named")
+    store(parent / "unnamed", "")
+    deleted = []
+    monkeypatch.setattr(lifecycle, "delete", lambda name, kubeconfig: deleted.append(name))
+    run(["kind", "delete", "clusters", "--all"])
+    assert deleted == ["named"]
+
+
+@pytest.fixture
+def commands(parent, monkeypatch):
+    """The commands of ctl that 'kind create' runs on a host where 'ctl up' fails."""
+    names = []
+
+    def record(command, *_):
+        names.append(command.name)
+        if command.name == "up":
+            raise CtlError("cannot start")
+
+    monkeypatch.setattr(lifecycle, "_run", record)
+    monkeypatch.setattr(lifecycle, "_place", lambda name, *_: replace(PLAIN, cluster_name=name))
+    monkeypatch.setattr(lifecycle, "inside", lambda *_: nullcontext())
+    return names
+
+
+@pytest.mark.parametrize(("flags", "expected"), [([], ["up", "down"]), (["--retain"], ["up"])])
+def test_a_failed_creation_purges_the_new_cluster(commands, flags, expected):
+    with pytest.raises(Failure):
+        run(["kind", "create", "cluster", *flags])
+    assert commands == expected
+
+
+@pytest.mark.parametrize("owner", ["kind", "another"])
+def test_a_failed_creation_never_purges_an_existing_cluster(commands, parent, owner, capsys):
+    store(parent / "kind", owner)
+    with pytest.raises(Failure):
+        run(["kind", "create", "cluster"])
+    assert commands == []
+    assert "already exist" in capsys.readouterr().err
+
+
+def test_a_failed_creation_never_purges_the_users_files(commands, parent):
+    (parent / "kind/volumes").mkdir(parents=True)
+    (parent / "kind/volumes/notes").touch()
+    with pytest.raises(Failure):
+        run(["kind", "create", "cluster"])
+    assert commands == []
