@@ -6,7 +6,7 @@ stay on disk, and so do the files of containers that their user may start again 
 """
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import NoReturn
@@ -24,10 +24,8 @@ from knarr.cri_runtime.pod.recovery import recover
 from knarr.cri_runtime.pod.sandboxes import Sandboxes
 from knarr.cri_runtime.pod.shim_client import Zygote
 from knarr.cri_runtime.pod.state import RuntimeState
-from knarr.linux import procfs
-from knarr.linux.constants import MNT_DETACH
-from knarr.linux.mount import umount2
 from knarr.linux.privileges import may_isolate
+from knarr.linux.unmounting import mounts_below, unmount
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +59,7 @@ async def teardown(config: Config) -> None:
             await network.setup()  # adopts existing parts, so that teardown() removes them
             await remove_pods(config, network)
             for point in mounts_below(config.state, config.root):
-                umount2(str(point), MNT_DETACH)
+                unmount(point)
             for directory in list((config.state / USER_BRIDGES).glob("*")):
                 remove_user_bridge(directory)
             await network.teardown()
@@ -85,16 +83,3 @@ async def remove_pods(config: Config, network: Network) -> None:
             await (sandboxes.stop(name) if is_restartable(sandbox.record.message) else sandboxes.remove(name))
         runtime.ancestors.discard_strays(())
         runtime.ancestors.sweep()
-
-
-def mounts_below(*roots: Path) -> list[Path]:
-    """The mount points inside the directories, deepest first."""
-    points = [Path(mount.target) for mount in procfs.mounts()]
-    inside = [
-        point for point in points if any(point != root and point.is_relative_to(root) for root in _resolve_all(roots))
-    ]
-    return sorted(inside, key=lambda point: len(point.parts), reverse=True)
-
-
-def _resolve_all(roots: tuple[Path, ...]) -> Iterator[Path]:
-    return (root.resolve() for root in roots)

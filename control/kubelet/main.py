@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from knarr.containers.node_files import POD_LOGS, NodeFiles, NodeMount
+from knarr.containers.node_files import MOUNT_SYNTAX, POD_LOGS, NodeFiles, NodeMount
 from knarr.control.api.security import nodecertificates
 from knarr.control.client import Informer
 from knarr.control.client.events import EventRecorder
@@ -99,7 +99,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=NodeMount.parse,
         action="append",
         default=[],
-        metavar="HOST_PATH:NODE_PATH[:ro]",
+        metavar=MOUNT_SYNTAX,
         help="with --node-files: a path of the host that the node has; repeatable",
     )
     add(

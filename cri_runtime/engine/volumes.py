@@ -25,8 +25,9 @@ from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.linux import constants as linux
-from knarr.linux.mount import mount, umount2
+from knarr.linux.mount import mount
 from knarr.linux.trees import disk_usage, remove_tree
+from knarr.linux.unmounting import unmount
 from knarr.storage.files import make_directory, replace_file, sync_directory
 
 DATA, METADATA_FILE = "_data", "volume.json"
@@ -271,5 +272,5 @@ def _address(server: str) -> str:
 
 def _unmount(volume: Volume) -> None:
     if volume.options:
-        with suppress(OSError):  # it is not mounted
-            umount2(str(volume.data), linux.MNT_DETACH)
+        with suppress(OSError):  # 'ctl down' reports a mount that is left
+            unmount(volume.data)

@@ -85,7 +85,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     # 3. The root file system is the image's layers with /proc, /sys, /dev and the volumes on them.
     if not is_exec:
         root = rootfs.create(spec, fds.users, step)
-        volumes.add(root, fds.volumes, step)
+        volumes.add(root, spec, fds.volumes, step)
         step("wait for hooks")
         os.write(REPORT_FD, messages.encode({"seq": 0, "root": root, "warnings": warnings}))
         _wait()

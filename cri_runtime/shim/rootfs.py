@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from knarr.cri_runtime.linux.namespace import setns, unshare
 from knarr.cri_runtime.shim.failures import MAKE_CWD, Steps
+from knarr.cri_runtime.shim.propagation import contained, has_shared_mounts
 from knarr.cri_runtime.shim.volumes import devpts_options, map_ids, taken_by
 from knarr.linux.constants import (
     CLONE_NEWCGROUP,
@@ -187,6 +188,7 @@ def _bind_node(dev: int, name: str, kind: str, number: int) -> None:
 
 def seal(root: int, spec: "Spec", step: Steps) -> None:
     """Mask paths beneath ``root`` and make others read-only; absent ones are skipped. Raises OSError."""
+    may_propagate = has_shared_mounts(spec)
     for name, paths, change in (
         ("mask paths", spec["masked"], _mask),
         ("make a path read-only", spec["readonly"], _protect),
@@ -197,7 +199,7 @@ def seal(root: int, spec: "Spec", step: Steps) -> None:
                 fd = openat2(root, path, O_PATH)
             except (FileNotFoundError, NotADirectoryError):
                 continue
-            with Held(fd) as target:
+            with Held(fd) as target, contained(target, may_propagate):
                 change(target)
     if spec["readonly_rootfs"]:
         step(MAKE_CWD, spec["process"]["cwd"])

@@ -12,6 +12,7 @@ import stat
 
 from knarr.cri_runtime.linux.namespace import setns
 from knarr.cri_runtime.shim.failures import Steps
+from knarr.cri_runtime.shim.propagation import contained, has_shared_mounts
 from knarr.linux.constants import (
     CLONE_NEWNS,
     MNT_DETACH,
@@ -85,6 +86,8 @@ class Tree:
 
     target = ""
     tree = -1
+    may_propagate = False
+    """Whether the target may be below a volume that is shared with the host."""
 
     def describe(self) -> str:
         """The name of this step in an error message."""
@@ -102,7 +105,8 @@ class Tree:
         """Attach the mount to its target beneath ``root``, which is created if missing. Raises OSError."""
         with Held(ensure(root, self.target, is_file=is_file)) as target:
             self.check(root, target)
-            move_mount(self.tree, target, self.target)
+            with contained(target, self.may_propagate):
+                move_mount(self.tree, target, self.target)
 
     def check(self, root: int, target: int) -> None:
         """Refuse a target that is not allowed. Raises OSError."""
@@ -190,7 +194,8 @@ class Console(Tree):
                 os.mknod("console", 0o600, dir_fd=dev)
             except FileExistsError:
                 pass
-            with Held(os.open("console", O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=dev)) as target:
+            target = os.open("console", O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=dev)
+            with Held(target), contained(target, self.may_propagate):
                 move_mount(self.tree, target, "/dev/console")
 
 
@@ -356,8 +361,10 @@ def _from_spec(row: "Mount") -> Tree:
     return Bind(row["source"], row["target"], row["readonly"], row["propagation"], idmap, recursive)
 
 
-def add(root: int, operations: list[Tree], step: Steps) -> None:
+def add(root: int, spec: "Spec", operations: list[Tree], step: Steps) -> None:
     """Execute the mount operations beneath ``root``. Raises OSError."""
+    may_propagate = has_shared_mounts(spec)
     for operation in operations:
         step(operation.describe())
+        operation.may_propagate = may_propagate
         operation.execute(root)

@@ -25,7 +25,7 @@ from knarr.ctl.local.host import cleanup, docker_socket, firewall, processes, su
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.host.converge import STOP_GRACE_S, Reporter, converge
 from knarr.ctl.local.host.ports import TEARDOWN_DEADLINE_S, check_network
-from knarr.ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.local.host.rootless.namespaces import as_root, stop_keeper
 from knarr.ctl.local.state import owned_files, unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, components, runtime
@@ -228,7 +228,7 @@ def _sweep(cluster: LocalCluster) -> None:
         cleanup.remove_pod_cgroups(files)
         cleanup.unmount_volumes(files)
     for files in node_layouts:
-        if files.run.exists() and not cleanup.mounts_below(cluster.layout):
+        if files.run.exists() and not cleanup.leftover_mounts(cluster):
             shutil.rmtree(files.run)
     if left := list(cleanup.leftovers(cluster)):
         raise Leftovers(left)
@@ -397,6 +397,7 @@ def purge_state(layout: Layout) -> list[str]:
     if layout.settings in entries:
         with suppress(OSError):  # a full disk must not prevent the removal that frees it
             layout.purging.touch()
+    stop_keeper(layout)  # if this command is killed after it has removed the record, no other could find the keeper
     own_paths = set(filter(owned_files.is_owned, layout.state_dir.iterdir()))
     last = (layout.purging, layout.settings, records, layout.rootless)  # so that a failed removal can be repeated
     for path in (layout.run, *own_paths.difference(last), *last):

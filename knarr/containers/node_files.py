@@ -33,6 +33,7 @@ TEMPORARY_DIRECTORIES = ("tmp", "var/tmp")
 COPIED_FILES = ("etc/localtime", "etc/os-release", "etc/resolv.conf", "etc/ssl/certs/ca-certificates.crt")
 """Pods commonly mount these, and expect every node to have them."""
 LINKS_MAX = 40
+MOUNT_SYNTAX = "HOST_PATH:NODE_PATH[:ro][:rslave]"
 
 
 class NodeMount(NamedTuple):
@@ -41,24 +42,29 @@ class NodeMount(NamedTuple):
     host_path: Path
     node_path: PurePosixPath
     is_read_only: bool = False
+    is_slave: bool = False
+    """Whether what pods mount or unmount in it never propagates to the host."""
 
     def __str__(self) -> str:
         paths = (quote(os.fsencode(path)) for path in (self.host_path, self.node_path))
-        return ":".join(paths) + (":ro" if self.is_read_only else "")
+        read_only = ":ro" if self.is_read_only else ""
+        slave = ":rslave" if self.is_slave else ""
+        return ":".join(paths) + read_only + slave
 
     @classmethod
     def parse(cls, text: str) -> "NodeMount":
-        """Read ``HOST_PATH:NODE_PATH[:ro]``, whose paths may be percent-encoded. Raises ValueError."""
-        paths = [unquote(word, errors="surrogateescape") for word in text.removesuffix(":ro").split(":")]
+        """Read ``HOST_PATH:NODE_PATH[:ro][:rslave]``, whose paths may be percent-encoded. Raises ValueError."""
+        start = text.removesuffix(":rslave")
+        paths = [unquote(word, errors="surrogateescape") for word in start.removesuffix(":ro").split(":")]
         has_blanks = any(map(str.isspace, text))
         if len(paths) != 2 or has_blanks or not all(path.startswith("/") for path in paths):
-            raise ValueError(f"{text!r} is not HOST_PATH:NODE_PATH[:ro] with absolute paths; write a blank as %20")
+            raise ValueError(f"{text!r} is not {MOUNT_SYNTAX} with absolute paths; write a blank as %20")
         node_path = ROOT / os.path.normpath(paths[1]).lstrip("/")
         if node_path == ROOT:
             raise ValueError(f"{text!r} would replace all files of the node: choose a path below /")
         if node_path.is_relative_to("/var/run"):  # it is a link
             node_path = "/run" / node_path.relative_to("/var/run")
-        return cls(Path(paths[0]), node_path, text.endswith(":ro"))
+        return cls(Path(paths[0]), node_path, is_read_only=start.endswith(":ro"), is_slave=start != text)
 
 
 class Location(NamedTuple):
@@ -67,6 +73,7 @@ class Location(NamedTuple):
     node_path: PurePosixPath
     host_path: Path
     is_read_only: bool = False
+    is_slave: bool = False
 
 
 @dataclass(frozen=True)
@@ -80,12 +87,12 @@ class NodeFiles:
     def of(cls, kubelet: Path, runtime_socket: Path, extra: Sequence[NodeMount]) -> "NodeFiles":
         """The files of a node with the standard mounts, which those of ``extra`` override."""
         standard = [
-            *(NodeMount(Path(path), PurePosixPath(path)) for path in ("/dev", "/proc", "/sys")),
+            *(NodeMount(Path(path), PurePosixPath(path), is_slave=True) for path in ("/dev", "/proc", "/sys")),
             NodeMount(kubelet, KUBELET),
             NodeMount(runtime_socket, RUNTIME_SOCKET),
         ]
         if (modules := Path("/lib/modules")).is_dir():
-            standard.append(NodeMount(modules, PurePosixPath(modules), is_read_only=True))
+            standard.append(NodeMount(modules, PurePosixPath(modules), is_read_only=True, is_slave=True))
         by_path = {mount.node_path: mount for mount in (*standard, *extra)}
         return cls(kubelet, sorted(by_path.values(), key=lambda mount: mount.node_path))
 
@@ -126,7 +133,7 @@ class NodeFiles:
         for mount in reversed(self.mounts):
             if node_path.is_relative_to(mount.node_path):
                 host_path = mount.host_path / node_path.relative_to(mount.node_path)
-                return Location(node_path, host_path, mount.is_read_only)
+                return Location(node_path, host_path, mount.is_read_only, mount.is_slave)
         return Location(node_path, self.tree / node_path.relative_to(ROOT))
 
     def mounts_of(self, path: str) -> list[NodeMount]:
@@ -136,7 +143,7 @@ class NodeFiles:
         """
         top = self.locate(path)
         below = (mount for mount in self.mounts if top.node_path in mount.node_path.parents)
-        own = NodeMount(top.host_path, PurePosixPath(), top.is_read_only)
+        own = NodeMount(top.host_path, PurePosixPath(), top.is_read_only, top.is_slave)
         return [own, *(mount._replace(node_path=mount.node_path.relative_to(top.node_path)) for mount in below)]
 
     def _link_target(self, node_path: PurePosixPath) -> PurePosixPath | None:

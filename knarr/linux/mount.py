@@ -15,6 +15,7 @@ from knarr.linux.constants import (
     FSOPEN_CLOEXEC,
     MOUNT_ATTR_RDONLY,
     MOVE_MOUNT_F_EMPTY_PATH,
+    MOVE_MOUNT_SET_GROUP,
     MOVE_MOUNT_T_EMPTY_PATH,
     MS_BIND,
     MS_NODEV,
@@ -83,6 +84,12 @@ def move_mount(tree: int, target: int, subject: str = "") -> None:
     OSError."""
     flags = MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH
     syscall("move_mount", tree, b"", target, b"", flags, subject=subject or target)
+
+
+def join_peer_group(tree: int, peer: int) -> None:
+    """Give the private mount ``tree`` the propagation of the mount ``peer``, Linux 5.15. Raises OSError."""
+    flags = MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH | MOVE_MOUNT_SET_GROUP
+    syscall("move_mount", peer, b"", tree, b"", flags, subject=tree)
 
 
 def type_of(fd: int) -> int:

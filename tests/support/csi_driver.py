@@ -15,7 +15,8 @@ from knarr.control.api import meta
 from knarr.control.api.storage import claims
 from knarr.control.client import Client, Informer, errors
 from knarr.control.client.events import reference_to
-from knarr.control.kubelet.storage.mounts import bind, unmount
+from knarr.control.kubelet.storage.mounts import bind
+from knarr.linux.unmounting import unmount
 from knarr.protos.csi import csi_pb2 as csi
 from knarr.protos.csi import registration_pb2 as registration
 from knarr.protos.csi.csi_pb2_grpc import NodeServicer, add_NodeServicer_to_server

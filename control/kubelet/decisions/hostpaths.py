@@ -28,13 +28,25 @@ def with_node_mounts(mount: cri.Mount, node_mounts: Sequence[NodeMount], subpath
     outer = cri.Mount()
     outer.CopyFrom(mount)
     if covering := covering_mount(node_mounts, subpath):
-        outer.readonly |= covering.is_read_only
+        _restrict(outer, covering)
     mounts = [outer]
     top = PurePosixPath(subpath)
-    for host_path, node_path, is_read_only in node_mounts:
-        if top in node_path.parents:
-            target = mount.container_path / node_path.relative_to(top)
-            inner = cri.Mount(host_path=str(host_path), container_path=str(target), propagation=mount.propagation)
-            inner.readonly = mount.readonly or is_read_only
+    for node_mount in node_mounts:
+        if top in node_mount.node_path.parents:
+            target = mount.container_path / node_mount.node_path.relative_to(top)
+            inner = cri.Mount(
+                host_path=str(node_mount.host_path),
+                container_path=str(target),
+                propagation=mount.propagation,
+                readonly=mount.readonly,
+            )
+            _restrict(inner, node_mount)
             mounts.append(inner)
     return mounts
+
+
+def _restrict(mount: cri.Mount, node_mount: NodeMount) -> None:
+    """Give a container no more access to a path of the host than its node has."""
+    mount.readonly |= node_mount.is_read_only
+    if node_mount.is_slave and mount.propagation == cri.PROPAGATION_BIDIRECTIONAL:
+        mount.propagation = cri.PROPAGATION_HOST_TO_CONTAINER

@@ -5,8 +5,8 @@ import os
 from pathlib import Path
 
 from knarr.linux import procfs
-from knarr.linux.constants import MNT_DETACH, MS_BIND, MS_NODEV, MS_NOSUID, O_PATH, UMOUNT_NOFOLLOW
-from knarr.linux.mount import mount, umount2
+from knarr.linux.constants import MS_BIND, MS_NODEV, MS_NOSUID, O_PATH
+from knarr.linux.mount import mount
 
 
 def bind(source: str, target: Path, name: str) -> None:
@@ -61,13 +61,3 @@ def _mount_id(path: Path) -> int:
         return procfs.mount_id(descriptor)
     finally:
         os.close(descriptor)
-
-
-def unmount(target: Path) -> None:
-    """Remove every mount on ``target``, which may have none or not exist. Open files in it stay usable."""
-    try:
-        while True:
-            umount2(str(target), MNT_DETACH | UMOUNT_NOFOLLOW)
-    except OSError as err:
-        if err.errno not in (errno.EINVAL, errno.ENOENT):
-            raise

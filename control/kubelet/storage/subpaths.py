@@ -12,9 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.control.kubelet.decisions.env import ConfigError
-from knarr.control.kubelet.storage.mounts import bind, unmount
+from knarr.control.kubelet.storage.mounts import bind
 from knarr.linux.constants import O_PATH, RESOLVE_BENEATH, RESOLVE_NO_MAGICLINKS
 from knarr.linux.paths import openat2
+from knarr.linux.unmounting import unmount
 
 
 def bind_subpath(volume: str, path: str, target: Path) -> None:

@@ -22,11 +22,12 @@ from knarr.control.kubelet.decisions.hosts_file import hosts_text
 from knarr.control.kubelet.storage import exclusive
 from knarr.control.kubelet.storage.atomic_writer import DATA, Ownership, write_files
 from knarr.control.kubelet.storage.csi.ownership import group_of
-from knarr.control.kubelet.storage.mounts import is_mounted, mount_hugepages, mount_points_in, mount_tmpfs, unmount
+from knarr.control.kubelet.storage.mounts import is_mounted, mount_hugepages, mount_points_in, mount_tmpfs
 from knarr.control.kubelet.storage.projection import files_of, nested_mount_points
 from knarr.control.kubelet.storage.subpaths import bind_subpath, release_subpaths
 from knarr.control.kubelet.userns import shift_of
 from knarr.linux.trees import remove_tree
+from knarr.linux.unmounting import unmount
 from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)

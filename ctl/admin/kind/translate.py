@@ -239,7 +239,10 @@ class _Translation:
             if not extra.hostPath or not extra.containerPath.startswith("/"):
                 raise CtlError(f"{key}: hostPath is required, and containerPath must be an absolute path")
             written = NodeMount(
-                self._host.directory / extra.hostPath, PurePosixPath(extra.containerPath), extra.readOnly
+                self._host.directory / extra.hostPath,
+                PurePosixPath(extra.containerPath),
+                is_read_only=extra.readOnly,
+                is_slave=extra.propagation != "Bidirectional",
             )
             with _in_key(key):
                 mount = NodeMount.parse(str(written))

@@ -20,9 +20,8 @@ from knarr.ctl.local.state.components import POD_LOGS, runtime
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.settings import Settings
-from knarr.linux import procfs
-from knarr.linux.constants import MNT_DETACH, RTPROT_PODS, UMOUNT_NOFOLLOW
-from knarr.linux.mount import umount2
+from knarr.linux import procfs, unmounting
+from knarr.linux.constants import RTPROT_PODS
 from knarr.network import tunnels
 
 if TYPE_CHECKING:  # 'ctl up' imports this module, but rarely uses it
@@ -86,10 +85,9 @@ def _pod_cgroups(layout: Layout) -> list[Path]:
 def unmount_volumes(layout: Layout) -> None:
     """Unmount the sub-paths that the kubelet has bind-mounted, the file systems of the engine's volumes, and any tmpfs
     that a killed engine has left in a container's directory."""
-    for point in mounts_below(layout):
-        if any(point.is_relative_to(top.resolve()) for top in (layout.kubelet, layout.volumes, layout.containers)):
-            with suppress(OSError):  # leftovers() reports it if that fails
-                umount2(str(point), MNT_DETACH | UMOUNT_NOFOLLOW)
+    with suppress(OSError):  # leftovers() reports the rest, which may be below the mount that has failed
+        for point in unmounting.mounts_below(layout.kubelet, layout.volumes, layout.containers):
+            unmounting.unmount(point)
 
 
 def remove_pod_logs(layout: Layout) -> None:
@@ -114,7 +112,7 @@ def leftovers(cluster: LocalCluster) -> Iterator[str]:
     """Everything that is left of this cluster, one line each."""
     from pyroute2 import IPRoute, NetlinkError
 
-    yield from (f"mount {point}" for point in mounts_below(cluster.layout))
+    yield from (f"mount {point}" for point in leftover_mounts(cluster))
     all_nodes = nodes(cluster.settings)
     yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(cluster.layout)))
     if network_owner(runtime(cluster, all_nodes[0])):
@@ -128,9 +126,12 @@ def leftovers(cluster: LocalCluster) -> Iterator[str]:
                     yield f"bridge {node.bridge}"
 
 
+def leftover_mounts(cluster: LocalCluster) -> list[Path]:
+    """The mounts that a stopped cluster must not have. One on a directory such as ``volumes`` is the user's disk."""
+    tops = {node.files(cluster.layout).state_dir.resolve() for node in nodes(cluster.settings)}
+    return [point for point in mounts_below(cluster.layout) if point.parent not in tops]
+
+
 def mounts_below(layout: Layout) -> list[Path]:
-    """Mount points inside the cluster's directories, deepest first."""
-    points = [Path(mount.target) for mount in procfs.mounts()]
-    roots = (layout.state_dir.resolve(), layout.run.resolve())
-    inside = [point for point in points if any(point.is_relative_to(root) and point != root for root in roots)]
-    return sorted(inside, key=lambda point: len(point.parts), reverse=True)
+    """Mount points inside the cluster's directories, outer ones first."""
+    return unmounting.mounts_below(layout.state_dir, layout.run)

@@ -20,7 +20,7 @@ NODE_NAME = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0
 NODE_NAME_RULE = 'lower case letters, digits, "-" and ".", with at most 63 characters between dots'
 FORMS = (
     "cpu=N, memory=SIZE, label=KEY=VALUE, taint=KEY[=VALUE]:EFFECT, name=NAME, max-pods=N, "
-    "mount=HOST_PATH:NODE_PATH[:ro] or port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp]"
+    "mount=HOST_PATH:NODE_PATH[:ro][:rslave] or port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp]"
 )
 
 

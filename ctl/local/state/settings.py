@@ -100,8 +100,8 @@ class Settings:
     node_specs: str = setting(
         "", "--node-spec",
         "Size, labels and taints of the Nth node, or of all: 2:cpu=1,memory=1Gi,label=zone=a,taint=gpu:NoSchedule; "
-        "repeatable. Default: the size of the host. Other keys: name, max-pods, mount=HOST_PATH:NODE_PATH[:ro], "
-        "port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp].",
+        "repeatable. Default: the size of the host. Other keys: name, max-pods, "
+        "mount=HOST_PATH:NODE_PATH[:ro][:rslave], port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp].",
         type=normalize, multiple=True, metavar="[N:]KEY=VALUE,...", to=(BACKUPS,),
     )  # fmt: skip
     """The values of the flag, separated by blanks."""

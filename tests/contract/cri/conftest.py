@@ -32,10 +32,8 @@ from support.waiting import TIMEOUT_FACTOR, until
 from knarr.cri_runtime.network.node import remove_bridge
 from knarr.cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX
 from knarr.cri_runtime.shim.supervisor import SPARE
-from knarr.cri_runtime.teardown import mounts_below
-from knarr.linux.constants import MNT_DETACH
-from knarr.linux.mount import umount2
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from knarr.linux.unmounting import mounts_below, unmount
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri import runtime_pb2_grpc
 from knarr.protos.knarr import images_pb2, images_pb2_grpc
@@ -365,7 +363,7 @@ class Runtime:
         for top in {cgroup2(), *Path("/sys/fs/cgroup").iterdir()}:
             _remove_cgroups(top / self.tag)
         for point in mounts_below(self.base / "state", self.base / "root"):  # Ctrl-C also stops the daemon
-            umount2(str(point), MNT_DETACH)
+            unmount(point)
         with Netlink() as routes, Netlink(NETLINK_NETFILTER) as tables:
             remove_bridge(self.tag, routes, tables)
         self.number.close()

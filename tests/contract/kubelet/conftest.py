@@ -29,9 +29,9 @@ from knarr.control.apiserver.main import Options, serve_options
 from knarr.control.client import Client, errors
 from knarr.control.kubelet.cri import cgroups
 from knarr.control.kubelet.cri.runtime import Runtime
-from knarr.control.kubelet.storage.mounts import unmount
 from knarr.ctl.local.state.pki import ensure_key
 from knarr.linux import procfs
+from knarr.linux.unmounting import unmount
 from knarr.protos.k8s import core_v1_pb2 as core
 
 PROGRAMS = ("sh", "sleep", "cat", "ls", "ln", "env", "id", "touch", "rm", "kill")

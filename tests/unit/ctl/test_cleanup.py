@@ -96,7 +96,6 @@ READ_MOUNTS = """
 import os, sys
 from pathlib import Path
 from knarr.control.kubelet.cri.cgroups import hierarchies
-from knarr.cri_runtime import teardown
 from knarr.cri_runtime.cgroups import detect
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.host import cleanup
@@ -106,7 +105,7 @@ here = Path(sys.argv[1])
 detect()
 assert hierarchies()
 assert here / sys.argv[2] in [Path(mount.target) for mount in Facts(Layout(here)).mounts]
-assert cleanup.mounts_below(Layout(here)) == teardown.mounts_below(here) == [here / sys.argv[2]]
+assert cleanup.mounts_below(Layout(here)) == [here / sys.argv[2]]
 """
 
 

@@ -42,7 +42,7 @@ def files(tmp_path):
 def test_links_and_parents_stay_on_the_node(files, tmp_path, path, expected, is_read_only):
     (files.tree / "mnt/absolute").symlink_to("/etc")
     (tmp_path / "data/relative").symlink_to("../../../../src")
-    assert files.locate(path.format(tmp_path))[1:] == (tmp_path / expected, is_read_only)
+    assert files.locate(path.format(tmp_path))[1:3] == (tmp_path / expected, is_read_only)
 
 
 def test_a_loop_of_links_is_an_error(files):
@@ -82,3 +82,17 @@ def test_a_mount_survives_its_flag():
     mount = NodeMount(Path("/a b,c:d%20é"), PurePosixPath("/x:ro"), True)
     assert NodeMount.parse(str(mount)) == mount
     assert not {" ", ","} & {*str(mount)}
+    assert NodeMount.parse(str(mount._replace(is_slave=True))) == mount._replace(is_slave=True)
+
+
+def test_mounts_of_a_pod_propagate_only_to_the_node_and_to_the_paths_that_allow_it(tmp_path):
+    extra = [NodeMount.parse("/a:/given:rslave"), NodeMount.parse("/b:/shared")]
+    files = NodeFiles.of(tmp_path / "kubelet", tmp_path / "cri.sock", extra)
+
+    def shared(path, subpath=""):
+        mount = cri.Mount(container_path="/v", propagation=cri.PROPAGATION_BIDIRECTIONAL)
+        found = with_node_mounts(mount, files.mounts_of(path), subpath)
+        return [item.container_path for item in found if item.propagation == cri.PROPAGATION_BIDIRECTIONAL]
+
+    assert shared("/") == ["/v", "/v/run/containerd/containerd.sock", "/v/shared", "/v/var/lib/kubelet"]
+    assert shared("/sys/fs/bpf") == shared("/", "dev") == shared("/given/part") == []

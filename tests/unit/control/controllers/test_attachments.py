@@ -22,10 +22,11 @@ from knarr.control.controllers.storage.volumes import VolumeController
 from knarr.control.kubelet.storage.csi.mounter import Mounter
 from knarr.control.kubelet.storage.csi.ownership import set_volume_ownership
 from knarr.control.kubelet.storage.csi.plugins import describe
-from knarr.control.kubelet.storage.mounts import is_mounted, unmount
+from knarr.control.kubelet.storage.mounts import is_mounted
 from knarr.control.scheduler.provisioning import provisioning_of
 from knarr.control.scheduler.scheduler import Scheduler
 from knarr.control.scheduler.volumelimits import has_room
+from knarr.linux.unmounting import unmount
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment
 

@@ -19,8 +19,9 @@ from knarr.control.kubelet.api.server import http_server, log_request
 from knarr.control.kubelet.api.stats import Sample
 from knarr.control.kubelet.api.targets import _leftover_log
 from knarr.control.kubelet.api.volumestats import VolumeStats
-from knarr.control.kubelet.storage.mounts import mount_tmpfs, unmount
+from knarr.control.kubelet.storage.mounts import mount_tmpfs
 from knarr.linux import procfs
+from knarr.linux.unmounting import unmount
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import rbac_v1_pb2 as rbac

@@ -1,0 +1,83 @@
+"""Unmounts what knarr or its containers have mounted, and nothing else. Source: mount_namespaces(7).
+
+Under systemd all mounts are shared, so a bind mount is a *peer* of its source. The kernel repeats the unmount of a
+mount on all peers of its parent: unmounting ``pts`` in a bind mount of ``/dev`` also unmounts the host's ``/dev/pts``.
+Therefore a tree is first made private, and then unmounted as a whole. Only the unmount of its top propagates, to the
+copies that its mount had caused.
+"""
+
+import errno
+import os
+import stat
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.linux import procfs
+from knarr.linux.constants import CLONE_NEWNS, MNT_DETACH, MS_PRIVATE, MS_REC, O_PATH, UMOUNT_NOFOLLOW
+from knarr.linux.libc import libc
+from knarr.linux.mount import mount, umount2
+from knarr.linux.paths import Held
+
+
+def mounts_below(*directories: Path) -> list[Path]:
+    """The mount points inside the directories. Outer ones come first, which is the order for :func:`unmount`."""
+    tops = [directory.resolve() for directory in directories]
+    points = {Path(entry.target) for entry in procfs.mounts()}
+    return sorted(point for point in points if any(top in point.parents for top in tops))
+
+
+def unmount(target: Path) -> None:
+    """Remove all mounts on ``target``, with those below them. Open files in them stay usable. Raises OSError.
+
+    ``target`` may have no mount, or not exist. If it is a link, that is not followed.
+    """
+    # Only the mount table is read, because a lookup of the target would block while its NFS server is down.
+    path = str(target.parent.resolve() / target.name)
+    table = procfs.mounts()
+    stacked = [entry for entry in table if entry.target == path]
+    is_tree = any(entry.target.startswith(f"{path}/") for entry in table)
+    if len(stacked) > 1 and any(entry.is_shared for entry in stacked):
+        _replace_mount_point(target)
+    _unmount_all(target, is_tree)
+
+
+def _unmount_all(target: Path, is_tree: bool) -> None:
+    try:
+        while True:
+            if is_tree:
+                _make_private(target)
+            umount2(str(target), MNT_DETACH | UMOUNT_NOFOLLOW)
+    except OSError as err:
+        if err.errno not in (errno.EINVAL, errno.ENOENT):  # these mean that no mount is left
+            raise
+
+
+def _make_private(target: Path) -> None:
+    with Held(os.open(target, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)) as top:
+        mount("", f"/proc/self/fd/{top}", "", MS_REC | MS_PRIVATE)
+
+
+def _replace_mount_point(target: Path) -> None:
+    """Remove the mounts on ``target`` without any propagation, if their mount point is empty.
+
+    A disk that the user mounts on the source of a bind mount also covers that bind mount, which no path then leads to,
+    so it cannot be made private. But if a mount point is deleted in another namespace, the kernel drops its mounts.
+    """
+
+    def replace() -> None:
+        libc("unshare", CLONE_NEWNS, subject="mount namespace")
+        mount("", "/", "", MS_REC | MS_PRIVATE)
+        _unmount_all(target, is_tree=False)
+        point = target.lstat()
+        mode = stat.S_IMODE(point.st_mode)
+        if stat.S_ISDIR(point.st_mode):
+            with suppress(OSError):  # it has files, so it is not one of knarr's own mount points
+                target.rmdir()
+                target.mkdir(mode)
+        elif stat.S_ISREG(point.st_mode) and point.st_size == 0:
+            target.unlink()
+            target.touch(mode)
+
+    with ThreadPoolExecutor(1, "unmount") as thread:  # the new namespace ends with this thread
+        thread.submit(replace).result()
