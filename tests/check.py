@@ -1,19 +1,32 @@
 """``python -m tests.check [FILE...]``: lint and unit-test these files, or by default all files changed since main.
 
 A quick check during development. It does not need root, but without root the tests of kernel features are skipped.
-It fails if no unit test imports one of the modules, because it has not tested that module then.
+
+A module gets the unit tests that import it, or else the nearest ones that reach it through other modules. If those call
+none of its functions, it is reported as not tested, with the slower tests to run. A module that no test reaches fails.
 """
 
 import ast
 import importlib
+import json
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
+
+from support import call_tracer, stopping
+from support.import_graph import ImportGraph, module_name
 
 PROJECT = Path(__file__).parents[1]
 UNIT = PROJECT / "tests" / "unit"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
+NEAREST = 4
+"""How many test files are run, or named, for a module that no unit test imports."""
 
 
 def main() -> int:
@@ -22,24 +35,61 @@ def main() -> int:
     if not files:
         print("nothing has changed since main: name a file, as in make check FILE=raftstore/config.py")
         return 0
-    return check(files)
+    stopping.interrupt_on_signals()
+    try:
+        return check(files)
+    except KeyboardInterrupt:
+        return pytest.ExitCode.INTERRUPTED
 
 
 def check(files: list[Path]) -> int:
-    """Lint and test these files. Return 1 if that fails, or if one of them is source code without a test."""
-    selected = {file: tests_of(file) for file in files}
-    tests = sorted({str(test.relative_to(PROJECT)) for paths in selected.values() for test in paths})
+    """Lint and test these files. Return 1 if that fails, or if one of them is source code that no test reaches."""
     linting = [subprocess.Popen(command, cwd=PROJECT) for command in lints(files)]
-    codes = [subprocess.call([sys.executable, "-m", "pytest", "-q", *tests], cwd=PROJECT)] if tests else []
-    codes += [process.wait() for process in linting]
-    untested = [file for file, paths in selected.items() if not paths and _has_code(file)]
-    for file in untested:
-        print(f"FAILED: no unit test imports {file}, so it was not tested")
-    if untested:
-        print("Add a unit test, or run the tests that docs/internals/conventions.md lists for the directory.")
-    elif not tests:
+    selected = {file: tests_of(file) for file in files}
+    tests = {test.relative_to(PROJECT) for paths in selected.values() for test in paths}
+    indirect = find_indirect_tests([file for file in files if not selected[file] and _has_code(file)])
+    for reaching in indirect.values():
+        unit_tests = [test for test in reaching if test.is_relative_to("tests/unit")]
+        tests.update(unit_tests[:NEAREST])
+    has_failed, uncalled = run_tests(sorted(tests), list(indirect))
+    codes = [process.wait() for process in linting]
+    for file in uncalled:
+        print(describe_untested(file, indirect[file]))
+    if not tests and not uncalled:
         print("no unit test belongs to", *files)
-    return int(any(codes) or bool(untested))
+    return int(has_failed or any(codes) or not all(indirect.values()))
+
+
+def find_indirect_tests(modules: list[Path]) -> dict[Path, list[Path]]:
+    """The test files that reach each module, the most relevant first."""
+    if not modules:
+        return {}
+    paths = [path for name in (*PACKAGES, "tests") for path in (PROJECT / name).rglob("*.py")]
+    graph = ImportGraph({path.relative_to(PROJECT): path.read_text() for path in paths})
+    return {module: graph.tests_reaching(module) for module in modules}
+
+
+def run_tests(tests: list[Path], modules: list[Path]) -> tuple[bool, list[Path]]:
+    """Return whether a test has failed, and those of the modules that the tests have not called."""
+    if not tests:
+        return False, modules
+    with tempfile.TemporaryDirectory() as directory:
+        list_file = Path(directory, "modules.json")
+        list_file.write_text(json.dumps([str(PROJECT / module) for module in modules]))
+        status = stopping.call([sys.executable, "-P", call_tracer.__file__, list_file, "-q", *tests], cwd=PROJECT)
+        uncalled = [Path(name).relative_to(PROJECT) for name in json.loads(list_file.read_text())]
+    return status != 0, uncalled
+
+
+def describe_untested(module: Path, reaching: list[Path]) -> str:
+    """The report on a module that the unit tests have not called. Pure."""
+    if not reaching:
+        return f"FAILED: no test reaches {module}: add one"
+    text = f"NOT TESTED: {module}, because no unit test was seen to call it."
+    slower = [str(test) for test in reaching if not test.is_relative_to("tests/unit")]
+    if not slower:
+        return f"{text} Add one."
+    return f"{text} The nearest slower tests, which may need root:\n  pytest {' '.join(slower[:NEAREST])}"
 
 
 def changed() -> list[Path]:
@@ -83,8 +133,7 @@ def tests_of(file: Path) -> list[Path]:
         return [UNIT / "protos"]
     if file.suffix != ".py" or not _has_code(file):
         return []
-    parts = [part for part in _below_knarr(file).with_suffix("").parts if part != "__init__"]
-    return [test for test in sorted(UNIT.rglob("test_*.py")) if imports(test.read_text(), ".".join(parts))]
+    return [test for test in sorted(UNIT.rglob("test_*.py")) if imports(test.read_text(), module_name(file))]
 
 
 def _has_code(file: Path) -> bool:
