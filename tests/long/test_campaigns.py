@@ -3,6 +3,7 @@
 Each case is a command that can also be run by hand, with other sizes and seeds.
 """
 
+import os
 import shlex
 import subprocess
 import sys
@@ -10,7 +11,7 @@ import time
 from pathlib import Path
 
 import pytest
-from support import isolation
+from support import isolation, stopping
 
 PROJECT = Path(__file__).parents[2]
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
@@ -21,20 +22,32 @@ KERNEL_TESTS = """
     tests/unit/knarr/test_trees.py tests/contract/cri tests/contract/engine/test_cgroups.py
     tests/contract/engine/test_isolation.py
 """
+CGROUP_TESTS = "tests/unit/cri_runtime/cgroups tests/contract/engine/test_cgroups.py"
+SEED = int(os.environ.get("KNARR_TEST_CAMPAIGN_SEED", time.time()))
+
+
+def size(full: object, short: object) -> object:
+    """``make release-check`` sets the variable that selects the short runs."""
+    return short if os.environ.get("KNARR_TEST_SHORT") else full
+
+
 CAMPAIGNS = {
-    "sim": "python -m tests.sim --seeds 1000",
-    "hypothesis": f"{PYTEST} -m hypothesis --hypothesis-seed={int(time.time())} tests/unit",
-    "differential-store": f"KNARR_ETCD_SEEDS=1000 {PYTEST} -n 2 tests/contract/etcd/test_differential.py",
-    "differential-runtime": f"KNARR_CRI_SEEDS=1000 {PYTEST} tests/contract/cri/test_differential.py",
-    "differential-compose": f"KNARR_TEST_SEQUENCES=0-499 {PYTEST} tests/contract/engine/test_compose_sequences.py",
-    "chaos-store": "python -m tests.chaos --seconds 300",
-    "chaos-runtime": f"KNARR_CHAOS_KILLS=1000 {PYTEST} tests/contract/cri/test_chaos.py",
-    "chaos-engine": f"KNARR_CHAOS_CUTS=20 KNARR_CHAOS_KILLS=40 {PYTEST} tests/contract/engine/test_crashes.py",
-    "soak-runtime": f"KNARR_SOAK_CYCLES=10000 KNARR_SOAK_EXECS=100000 {PYTEST} tests/contract/cri/test_soak.py",
-    "soak-pods": "python -m tests.soak.pods 10000",
-    "soak-machines": "python -m tests.soak --seconds 3600",
+    "sim": f"python -m tests.sim --from {SEED} --seeds {size(1000, 100)}",
+    "hypothesis": f"{PYTEST} -m hypothesis --hypothesis-seed={SEED} tests/unit",
+    "differential-store": f"KNARR_ETCD_SEEDS={size(1000, 20)} {PYTEST} -n 2 tests/contract/etcd/test_differential.py",
+    "differential-runtime": f"KNARR_CRI_SEEDS={size(1000, 10)} {PYTEST} tests/contract/cri/test_differential.py",
+    "differential-compose": f"KNARR_TEST_SEQUENCES=0-{size(499, 9)} {PYTEST} "
+    "tests/contract/engine/test_compose_sequences.py",
+    "chaos-store": f"python -m tests.chaos --seed {SEED} --seconds {size(300, 60)}",
+    "chaos-runtime": f"KNARR_CHAOS_KILLS={size(1000, 50)} {PYTEST} tests/contract/cri/test_chaos.py",
+    "chaos-engine": f"KNARR_CHAOS_CUTS={size(20, 3)} KNARR_CHAOS_KILLS={size(40, 10)} {PYTEST} "
+    "tests/contract/engine/test_crashes.py",
+    "soak-runtime": f"KNARR_SOAK_CYCLES={size(10000, 500)} KNARR_SOAK_EXECS={size(100000, 5000)} {PYTEST} "
+    "tests/contract/cri/test_soak.py",
+    "soak-pods": f"python -m tests.soak.pods {size(10000, 3000)}",
+    "soak-machines": f"python -m tests.soak --seed {SEED} --seconds {size(3600, 600)}",
     "versions": "python -m tests.versions",
-    "guest-cgroup2": f"python -m tests.guest -- {PYTEST} {KERNEL_TESTS}",
+    "guest-cgroup2": f"python -m tests.guest -- {PYTEST} {size(KERNEL_TESTS, CGROUP_TESTS)}",
     "guest-systemd": f"python -m tests.guest --systemd -- {PYTEST} tests/contract/engine/test_cgroups.py",
     "guest-wireguard": f"python -m tests.guest --seconds 7200 -- {PYTEST} tests/e2e/cluster/test_encryption.py "
     "tests/unit/proxy/test_pod_routes.py",
@@ -53,4 +66,4 @@ def test_campaign(name: str) -> None:
     if name.startswith("guest"):  # an emulated CPU would compile the modules for minutes
         subprocess.run([sys.executable, "-m", "compileall", "-q", *PACKAGES], cwd=PROJECT, check=True)
     words = [sys.executable if word == "python" else word for word in shlex.split(CAMPAIGNS[name])]
-    assert subprocess.run(["env", *words], cwd=PROJECT, env=isolation.with_proxies()).returncode == 0
+    assert stopping.call(["env", *words], cwd=PROJECT, env=isolation.with_proxies()) == 0, CAMPAIGNS[name]

@@ -1,0 +1,176 @@
+"""``python -m tests.release``: run the long tests before a release, with a sample of the slowest.
+
+Each test file is a job, because its tests may build on each other, and so is each campaign. A job leaves its log and
+its JUnit report in a directory that is named after the sources and the seed. A later run skips the jobs that passed.
+"""
+
+import argparse
+import hashlib
+import os
+import random
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
+
+from run import PROJECT, Results, compile_packages, summarize
+from support import scheduling, stopping
+
+SAMPLES = {
+    r"tests/e2e/test_interruptions.py::test_every_step.*": 4,
+    r"tests/e2e/test_dev_convergence.py::test_whenever.*": 3,
+    r"tests/guest/\w+.py": 1,
+    r"tests/long/.*\[guest-.*": 1,
+    r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
+}
+"""The slowest tests, and how many of them run. Tests in whose IDs a pattern matches the same text count as one."""
+SHORT_RUNS = {"KNARR_TEST_SHORT": "1", "KNARR_TEST_PODS": "100"}
+PHASES = {"long and not serial": 4, "long and serial": 2}
+"""The markers of each phase, and how many of its jobs run at once."""
+POLL_S = 0.2
+
+
+@dataclass(frozen=True)
+class Job:
+    """One run of pytest."""
+
+    name: str
+    markers: str
+    tests: tuple[str, ...]
+    directory: Path
+
+    def file(self, suffix: str) -> Path:
+        """Its ``log``, its ``xml`` report, or its exit ``status``, which exists only if it ran to its end."""
+        stem = re.sub(r"\W+", "-", self.name.removeprefix("tests/"))
+        return self.directory / f"{stem}-{digest(repr(self.tests).encode())}.{suffix}"
+
+    @property
+    def outcome(self) -> str:
+        if not self.file("status").exists():
+            return "NOT RUN"
+        return "passed" if self.file("status").read_text() == "0" else "FAILED"
+
+    def start(self, seed: int) -> subprocess.Popen:
+        self.file("status").unlink(missing_ok=True)
+        self.file("xml").unlink(missing_ok=True)
+        command = [sys.executable, "-m", "pytest", "-v", "-m", self.markers, f"--junitxml={self.file('xml')}"]
+        environment = os.environ | SHORT_RUNS | {"KNARR_TEST_CAMPAIGN_SEED": str(seed)}
+        with self.file("log").open("w") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            return subprocess.Popen([*command, *self.tests], env=environment, process_group=0, **streams)
+
+
+def main() -> int:
+    """Return exit status 1 unless all jobs have passed."""
+    parser = argparse.ArgumentParser(prog="python -m tests.release", description=__doc__)
+    parser.add_argument("--seed", type=int, help="decides the sample; by default it follows from the commit")
+    parser.add_argument("--minutes", type=float, default=120, help="stop after this time (%(default)s)")
+    parser.add_argument("paths", nargs="*", default=["tests"], help="only the tests in these files or directories")
+    options = parser.parse_args()
+    deadline = time.monotonic() + options.minutes * 60
+    commit = subprocess.check_output(["git", "rev-parse", "HEAD"])
+    changes = subprocess.check_output(["git", "diff-index", "--patch", "HEAD"])
+    seed = int(commit[:4], 16) if options.seed is None else options.seed
+    directory = Path(".cache/release-check", f"{digest(commit + changes)}-{seed}")
+    directory.mkdir(parents=True, exist_ok=True)
+    print(f"The seed is {seed}, and the logs are in {directory}.", flush=True)
+
+    tests = {test: markers for markers in PHASES for test in collect(markers, options.paths)}
+    if not tests:
+        sys.exit(f"there is no long test in {' '.join(options.paths)}")
+    chosen = {test: tests[test] for test in sample(list(tests), seed)}
+    jobs = plan_jobs(chosen, directory)
+    stopping.interrupt_on_signals()
+    with suppress(KeyboardInterrupt):
+        for markers, workers in PHASES.items():
+            pending = [job for job in jobs if job.markers == markers and job.outcome != "passed"]
+            run_jobs(pending, workers, seed, deadline)
+    print(f"\nThe seed {seed} chose {len(chosen)} of {len(tests)} long tests.")
+    return report(jobs)
+
+
+def digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:8]
+
+
+def collect(markers: str, paths: list[str]) -> list[str]:
+    """The IDs of the tests with these markers."""
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "-m", markers, *paths]
+    result = subprocess.run(command, stdout=subprocess.PIPE, text=True)
+    if result.returncode not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
+        sys.exit(result.stdout)
+    return re.findall(r"^tests/\S+\.py::.*", result.stdout, re.MULTILINE)
+
+
+def sample(tests: list[str], seed: int) -> list[str]:
+    """The tests without those of the slowest that the seed does not choose. Pure."""
+    omitted = set()
+    for pattern, count in SAMPLES.items():
+        groups = {test: match[0] for test in tests if (match := re.match(pattern, test))}
+        names = sorted(set(groups.values()))
+        random.Random(f"{seed} {pattern}").shuffle(names)
+        omitted |= {test for test, name in groups.items() if name in names[count:]}
+    return [test for test in tests if test not in omitted]
+
+
+def plan_jobs(tests: dict[str, str], directory: Path) -> list[Job]:
+    """The jobs, in the order of their start. ``tests`` has the markers of each ID. Pure."""
+    groups = defaultdict(list)
+    for test, markers in tests.items():
+        name = test if test.startswith("tests/long/") else test.partition("::")[0]
+        groups[name, markers].append(test)
+    jobs = [Job(name, markers, tuple(ids), directory) for (name, markers), ids in groups.items()]
+    return sorted(jobs, key=lambda job: scheduling.rank(Path(job.name).relative_to("tests")))
+
+
+def run_jobs(pending: list[Job], workers: int, seed: int, deadline: float) -> None:
+    """Run the jobs until the deadline or KeyboardInterrupt, and let those that are stopped clean up."""
+    running: dict[Job, subprocess.Popen] = {}
+    try:
+        while (pending or running) and time.monotonic() < deadline:
+            if pending and len(running) < workers:
+                job = pending.pop(0)
+                running[job] = job.start(seed)
+            time.sleep(POLL_S)
+            for job, process in list(running.items()):
+                if process.poll() is not None:
+                    del running[job]
+                    job.file("status").write_text(str(process.returncode))
+                    print(f"{time.strftime('%H:%M')} {job.outcome}: {job.name}", flush=True)
+    finally:
+        for process in running.values():
+            process.send_signal(signal.SIGINT)
+        for process in running.values():
+            process.wait()
+
+
+def report(jobs: list[Job]) -> int:
+    """Print the summary of this run and the earlier ones. Return 1 unless all jobs have passed."""
+    results = Results()
+    for job in jobs:
+        if job.outcome != "NOT RUN" and job.file("xml").exists():
+            results.add(job.file("xml"))
+    summarize(results, is_ci=False)
+    remaining = [job for job in jobs if job.outcome != "passed"]
+    for job in remaining:
+        print(f"{job.outcome}: {job.name}" + (f", see {job.file('log')}" if job.outcome == "FAILED" else ""))
+    if remaining:
+        print("The release check has not passed. Run the same command again to continue with these jobs.")
+    return int(bool(remaining))
+
+
+if __name__ == "__main__":
+    if os.geteuid() != 0:
+        sys.exit("most long tests need root: run this command as root")
+    os.chdir(PROJECT)
+    compile_packages()
+    sys.exit(main())

@@ -1,0 +1,44 @@
+"""What ``make release-check`` samples, reports and repeats."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import release
+
+
+def test_the_seed_chooses_one_whole_guest_and_keeps_the_other_tests():
+    tests = [f"tests/guest/test_{file}.py::test_{name}" for file in "abc" for name in "xy"]
+    tests.append("tests/e2e/test_other.py::test_x")
+    samples = [tuple(release.sample(tests, seed)) for seed in range(20)]
+    assert set(samples) == {(*tests[start : start + 2], tests[-1]) for start in (0, 2, 4)}
+    assert samples == [tuple(release.sample(tests, seed)) for seed in range(20)]
+
+
+@pytest.mark.slow
+def test_a_run_continues_with_the_jobs_that_have_not_passed(tmp_path, monkeypatch, capsys):
+    def check(*flags):
+        monkeypatch.setattr(sys, "argv", ["release", "--seed=7", *flags])
+        return release.main(), capsys.readouterr().out
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTEST_ADDOPTS", "--disable-plugin-autoload")
+    monkeypatch.setattr(release.stopping, "interrupt_on_signals", lambda: None)
+    Path("tests").mkdir()
+    Path("pytest.ini").write_text("[pytest]\nmarkers = long")
+    for name, statement in {"once": "os.mkdir('ran')", "flaky": "os.stat('fixed')"}.items():
+        Path(f"tests/test_{name}.py").write_text(f"import os, pytest\n@pytest.mark.long\ndef test(): {statement}")
+    for words in ("init -q", "add .", "-c user.name=test -c user.email=test@example.test commit -qm first"):
+        subprocess.run(["git", *words.split()], check=True)
+
+    status, output = check("--minutes=0")
+    assert status == 1 and output.count("NOT RUN") == 2
+    status, output = check()
+    assert status == 1 and "1 passed, 1 failed" in output
+    Path("fixed").touch()
+    status, output = check()
+    assert status == 0 and "The seed 7 chose 2 of 2 long tests.\n2 passed, 0 failed" in output
+    Path("pytest.ini").write_text("[pytest]\nmarkers = long: changed")
+    status, output = check("--minutes=0")
+    assert status == 1 and output.count("NOT RUN") == 2
