@@ -193,6 +193,21 @@ def test_a_member_joins_and_leaves(cluster: Cluster, ctl: Callable[..., str]) ->
     assert "member not found" in ctl(follower.address, "member", "remove", "1234", ok=False)
 
 
+def test_a_membership_change_that_would_lose_the_quorum_is_rejected(new_cluster: Callable[..., Cluster]) -> None:
+    cluster = new_cluster()
+    cluster.start(2)
+    leader = cluster.await_leader()
+    with grpc.insecure_channel(leader.address) as channel:
+        members = rpc.ClusterStub(channel)
+        listing = pb.MemberListRequest()
+        until(lambda: all(member.clientURLs for member in members.MemberList(listing).members), "both have started")
+        members.MemberAdd(pb.MemberAddRequest(peerURLs=[cluster.add("m3").peer_url]), timeout=DEADLINE_S)
+        with pytest.raises(grpc.RpcError, match="not enough started members"):
+            members.MemberAdd(pb.MemberAddRequest(peerURLs=[cluster.add("m4").peer_url]), timeout=DEADLINE_S)
+        with pytest.raises(grpc.RpcError, match="not enough started members"):
+            members.MemberRemove(pb.MemberRemoveRequest(ID=int(member_id(leader), 16)), timeout=DEADLINE_S)
+
+
 def test_a_cluster_grows_from_one_member_and_shrinks_again(new_cluster: Callable[..., Cluster]) -> None:
     cluster = new_cluster()
     cluster.start(1)

@@ -192,6 +192,8 @@ async def test_a_watch_can_resume_between_events_of_one_revision(client: Client,
     created = [await client.create(config_map(name)) for name in "abc"]
     since = created[-1].metadata.resourceVersion
     async with Etcd([server.store_url]) as store:
+        [stored] = (await store.range(b"/registry/configmaps/default/c")).kvs
+        assert str(stored.mod_revision) == since
         await store.delete_range(b"/registry/configmaps/", b"/registry/configmaps0")
     events = await take(client.watch(core.ConfigMap, "default", resource_version=since), 3)
     assert types_and_names(events) == [("DELETED", name) for name in "abc"]

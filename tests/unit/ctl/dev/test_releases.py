@@ -48,6 +48,22 @@ def revision(content):
     return secret | {"data": {"release": b64encode(b64encode(gzip.compress(json.dumps(content).encode()))).decode()}}
 
 
+@pytest.mark.parametrize("owner", ["q", None])
+async def test_a_release_of_another_project_or_of_the_user_is_neither_upgraded_nor_forgotten(owner):
+    async def require_own(cluster):
+        await ownership.require_own(await History.read(cluster, "n", "shop"), Objects(cluster, "p"))
+
+    stored = revision(record([]))
+    await require_own(MemoryCluster(stored))
+    del stored["metadata"]["labels"][PROJECT]
+    stored["metadata"]["labels"] |= {PROJECT: owner} if owner else {}
+    cluster = MemoryCluster(stored)
+    with pytest.raises(CtlError, match="--release"):
+        await require_own(cluster)
+    await ownership.prune(cluster, Objects(cluster, "p"), [], set())
+    assert cluster.names() == {stored["metadata"]["name"]}
+
+
 async def test_an_uninstall_gets_no_data_and_nothing_of_another_owner(monkeypatch):
     own = [manifest("ConfigMap", "settings", "p"), manifest("ConfigMap", "by-hand", annotations=RELEASE)]
     data = [manifest(CLAIM, "rows", "p"), manifest("Namespace", "jobs", annotations=RELEASE)]
