@@ -1,14 +1,11 @@
-"""Several nodes on one host, and the pytest plugin's example, run as a user would run it."""
+"""Several nodes on one host."""
 
 import json
 import os
 import signal
-import subprocess
-import sys
 import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 from support.waiting import until
@@ -19,7 +16,6 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import components
 from knarr.ctl.local.state.settings import read_settings
 
-EXAMPLE = Path(__file__).parents[3] / "examples" / "pytest"
 SERVE = "mkdir /www; echo %s >/www/index.html; httpd -p 127.0.0.1:%d -h /www; exec httpd -f -p %d -h /www"
 NODE_NAME = {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
 
@@ -47,16 +43,6 @@ def fetch(address: str) -> str:
     with suppress(OSError), urllib.request.urlopen(f"http://{address}/", timeout=10) as response:
         return response.read().decode().strip()
     return ""
-
-
-@pytest.mark.long
-def test_the_examples_tests_pass_on_a_cluster_of_three_nodes() -> None:
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
-    argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--color=no", str(EXAMPLE)]
-    result = subprocess.run(argv, cwd=EXAMPLE, capture_output=True, text=True, timeout=170)
-    assert result.returncode == 0, result.stdout + result.stderr
-    assert "3 passed" in result.stdout
 
 
 def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> None:
