@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Sequence
     from typing import Any
 
-    from knarr.ctl.testkit.watchdog import Watchdog
+    from knarr.ctl.testkit import watchdog
 
 __all__ = [
     "knarr",
@@ -46,7 +46,7 @@ _SHARED = pytest.StashKey[dict[str, "Any"]]()
 _OWN_HINT = pytest.StashKey[str]()
 """How to reach the cluster of ``knarr_cluster``. One with machines is never kept: no command would remove it."""
 _IS_OWN_KEPT = pytest.StashKey[bool]()
-_OWN_WATCHDOG = pytest.StashKey["Watchdog"]()
+_OWN_WATCHDOG: pytest.StashKey[watchdog.Watchdog] = pytest.StashKey()
 
 
 class _PlainImports:
