@@ -24,9 +24,11 @@ from knarr.ctl.client.objects import charts
 from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
-from knarr.ctl.dev.project.documents import containers_of, template_of
+from knarr.ctl.dev.project.documents import containers_of, key_of, template_of
+from knarr.ctl.dev.targets.pods.helm.decisions import hooks_that_ran
 from knarr.ctl.lib.errors import CtlError, fail, report
 from knarr.ctl.projects.watch.images import Images
+from knarr.ctl.testkit import chart_ownership as ownership
 from knarr.ctl.testkit.pull_policy import apply_arguments
 from knarr.ctl.verbs.read.readiness import Progress, check_target
 from knarr.rpc.blocking_client import run_blocking
@@ -72,20 +74,44 @@ async def _follow_hooks(client: Client, helm: Helm, hooks: Sequence[Document], o
 
 
 async def _prepare(history: History, previews: Sequence[Document]) -> None:
-    """Remove the obstacles that an earlier call has left, in this test or in another."""
-    for document in previews:
-        if (live := await _find(history.client, document)) is None:
-            continue
+    """Remove the obstacles that an earlier call has left, in this test or in another. Raises CtlError for others."""
+    events = charts.UPGRADE_EVENTS if history.deployed else charts.INSTALL_EVENTS
+    hooks = [item for item in previews if charts.hook_events(item) & events]
+    ordinary = [item for item in previews if not charts.hook_events(item)]
+    existing = []
+    for document in (*ordinary, *hooks):
+        if (live := await _find(history.client, document)) is not None:
+            existing.append((document, live))
+    await _require_own(history, [live for _, live in existing])
+    if not history.deployed:
+        await ownership.store_receipt(history.client, ownership.release_receipt(history.namespace, history.name))
+    for hook in hooks:
+        await ownership.store_receipt(history.client, ownership.hook_receipt(key_of(hook)))
+    for document, live in existing:
         if not charts.hook_events(document):
             if release_of(live)[0] != history.namespace:  # a cluster-scoped object outlives its test
                 await history.adopt(live)
         elif history.failed and document["kind"] in ("Job", "Pod"):  # its delete policy may keep a failed hook
             cls, name, namespace = _address(document)
             with suppress(errors.NotFound):
-                await history.client.delete(cls, name, namespace, propagation="Background")
+                await history.client.delete(cls, name, namespace, propagation="Background", uid=live.metadata.uid)
             target = Target(by_message(live), name, namespace)
             await wait_until_gone(history.client, target, live.metadata.uid, time.monotonic() + TIMEOUT_S)
     await (history.unlock() if history.deployed else history.forget())
+
+
+async def _require_own(history: History, lives: Sequence[Any]) -> None:
+    """Raise CtlError unless each object comes from the fixture, or from the release that the test has named."""
+    receipts = await ownership.read_receipts(history.client)
+    receipts.add(ownership.release_receipt(history.namespace, history.name))
+    for revision in history.revisions:
+        receipts.update(map(ownership.hook_receipt, hooks_that_ran(record_of(revision))))
+    for live in lives:
+        if not ownership.is_from_fixture(live, receipts):
+            fail(
+                f"cannot deploy the Helm release {history.name}: {by_message(live).singular}/{live.metadata.name} "
+                "already exists, and no chart of a test has created it. Delete it first, or rename it in the chart"
+            )
 
 
 async def _apply(client: Client, documents: Sequence[Document], manager: str) -> None:

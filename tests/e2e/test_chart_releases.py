@@ -230,7 +230,8 @@ def test_the_fixture_installs_and_upgrades_a_release(cluster, helm, tmp_path):
         password = first.get("secret/login")["data"]
         note = f"apiVersion: {group}/v1\nkind: Note\nmetadata: {{name: a}}\nspec: {{{{ toJson .Values }}}}"
         write(directory, {"crds/a.yaml": charts.definition(group), "templates/c.yaml": note})
-        write(directory, {"templates/b.yaml": [role, hook("post-install", completions=0)]})
+        hook_role = role | {"metadata": {"name": f"hook.{group}", "annotations": {"helm.sh/hook": "pre-install"}}}
+        write(directory, {"templates/b.yaml": [role, hook_role, hook("post-install", completions=0)]})
         subprocess.run(["helm", "package", "chart"], cwd=tmp_path, check=True)
         stored = {
             obj["kind"]: obj for obj in first.apply(tmp_path / "shop-1.2.3.tgz", values={"b": 2}, set={"c": "x,y"})
@@ -240,6 +241,19 @@ def test_the_fixture_installs_and_upgrades_a_release(cluster, helm, tmp_path):
         assert stored["Note"]["spec"] == {"a": 1, "b": 1} and stored["Secret"]["data"] == password
         assert json.loads(run_helm(["list", "--output=json"], first.kubeconfig))[0]["revision"] == "2"
         assert {obj["kind"] for obj in second.apply(directory, wait=False)} == {*stored}
+
+
+@mainly_with(3)
+@pytest.mark.parametrize("annotations", [{}, {"helm.sh/hook": "pre-install"}], ids=["object", "hook"])
+def test_the_fixture_leaves_an_object_that_no_chart_has_created(chart, annotations):
+    chart.kit.apply(manifest("Secret", "login", stringData={"key": "mine"}), wait=False)
+    before = chart.kit.get("secret/login")
+    secret = manifest("Secret", "login", stringData={"key": "default"})
+    secret["metadata"]["annotations"] = annotations
+    write(chart.directory, {"templates/a.yaml": [secret]})
+    with pytest.raises(CtlError, match="secret/login already exists"):
+        chart.kit.apply(chart.directory)
+    assert chart.kit.get("secret/login") == before
 
 
 @mainly_with(4)
