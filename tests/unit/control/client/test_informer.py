@@ -89,6 +89,23 @@ async def test_an_informer_survives_a_server_restart_and_reports_only_difference
     task.cancel()
 
 
+async def test_an_informer_lists_again_if_its_version_has_expired(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def expired(*_: Any, **__: Any) -> Any:
+        raise errors.Expired("too old resource version")
+        yield
+
+    monkeypatch.setattr(client, "watch", expired)
+    await client.create(config_map("missed"))
+    informer = Informer(client, core.ConfigMap)
+    informer.resource_version = "1"
+    task = asyncio.create_task(informer.run())
+    await informer.synced()
+    task.cancel()
+    assert informer.get("default/missed") is not None
+
+
 async def test_one_leads_and_another_takes_over_when_it_stops(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "knarr.control.client.election.RENEW_AT", 0.001
