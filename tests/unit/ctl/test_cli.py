@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import socket
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import pytest
 from knarr.control.api import errors
 from knarr.control.client.grpc_errors import NotGrpcServer
 from knarr.control.client.http.messages import Unreachable
+from knarr.ctl.client import target_flags
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import explain, report, unreachable
 from knarr.ctl.lib.parsing import cli
@@ -78,7 +80,7 @@ def test_an_unknown_command_may_be_a_plugin(tmp_path: Path) -> None:
         (tmp_path / name).write_text('#!/bin/sh\necho "$0" "$@" "$KUBECONFIG"; exit 3\n')
         (tmp_path / name).chmod(0o755)
     (tmp_path / "kubeconfig").touch()
-    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "KNARR_STATE_DIR": str(tmp_path)}
+    variables = {"PATH": str(tmp_path), "KNARR_STATE_DIR": str(tmp_path)}
     environment = {key: value for key, value in os.environ.items() if key != "KUBECONFIG"} | variables
 
     def outcome(*args: str) -> tuple[int, str]:
@@ -98,7 +100,7 @@ def test_ctrl_c_ends_the_line_of_the_terminal(capsys: pytest.CaptureFixture[str]
 
 
 def test_ctl_runs_with_closed_stdout_and_stderr() -> None:
-    result = subprocess.run(["sh", "-c", f"{sys.executable} -m ctl --help >&- 2>&-"], check=False)
+    result = subprocess.run(["sh", "-c", '"$0" -m ctl --help >&- 2>&-', sys.executable], check=False)
     assert result.returncode == 0
 
 
@@ -253,6 +255,7 @@ def context_after(*args: str) -> Context:
     probe = Command(lambda context: context, "probe")
     with pytest.MonkeyPatch.context() as patched:
         patched.setitem(ROOT.commands, "probe", probe)
+        patched.setitem(target_flags.READ_BY, "probe", [*target_flags.FLAGS.values()])
         result: Context = run(args)
     return result
 
@@ -428,11 +431,12 @@ def test_the_advice_to_use_sudo_has_the_whole_path(monkeypatch: pytest.MonkeyPat
     monkeypatch.setenv("PATH", str(executable.parent))
     monkeypatch.setenv("KNARR_STATE_DIR", "/var/my clusters")
     monkeypatch.setattr(sys, "argv", ["ctl", "up", "--nodes=3"])
-    assert str(NotRoot("ctl up")).endswith(f"as sudo 'KNARR_STATE_DIR=/var/my clusters' {executable} up --nodes=3")
+    quoted = shlex.quote(str(executable))
+    assert str(NotRoot("ctl up")).endswith(f"as sudo 'KNARR_STATE_DIR=/var/my clusters' {quoted} up --nodes=3")
     monkeypatch.setattr(sys, "argv", ["ctl", "container", "run", "-e", "PASSWORD=secret", "x"])
     assert "secret" not in str(NotRoot("using the node runtime"))
     monkeypatch.setattr(sys, "argv", [str(Path(cli.__file__).with_name("__main__.py")), "up"])
-    assert str(NotRoot("ctl up")).endswith(f"{sys.executable} -m knarr.ctl up")
+    assert str(NotRoot("ctl up")).endswith(f"{shlex.quote(sys.executable)} -m knarr.ctl up")
 
 
 def test_the_version_is_printed_as_json_or_yaml(ctl: Ctl) -> None:

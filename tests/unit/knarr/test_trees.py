@@ -132,7 +132,7 @@ def test_a_file_system_that_is_mounted_in_a_tree_is_not_removed(tmp_path: Path) 
         mount --make-rprivate /
         mount --bind {source} {top}/here
         mount --bind {source} {top}/a/there
-        {sys.executable} -c "{remove}"
+        "{sys.executable}" -c "{remove}"
         test -e {top}/here/deep/file
     """
     subprocess.run(["unshare", "--mount", "sh", "-euc", script], check=True)
