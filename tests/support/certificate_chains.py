@@ -285,6 +285,7 @@ SUBTREES = ("DNS:svc", "DNS:.default.svc", f"DNS:.{HOST}", "DNS:fault.svc", "NET
 SUBTREES += ("email:a.example", "email:me@a.example", "URI:.example")
 LEAF_NAMES = ("DNS:*.default.svc", "DNS:*.svc", "DNS:h*.default.svc", f"DNS:{HOST.upper()}", f"DNS:{HOST}.")
 LEAF_NAMES += ("DNS:other", "DNS:127.0.0.1", "IP:127.0.0.1", "IP:127.0.0.2", "IP:::ffff:127.0.0.1")
+MALFORMED_URIS = ("URI:http://a..b/", "URI:http://a b/", "URI:http://a:b/", "URI:http://a/%zz", "URI::a")
 REQUIRE_POLICY = _extend("ca", POLICY_CONSTRAINTS, sequence(encode(0x80, b"\0")))
 TRAITS: dict[str, Callable[[Chain], Any]] = {
     "plain": lambda chain: None,
@@ -316,6 +317,7 @@ TRAITS: dict[str, Callable[[Chain], Any]] = {
     ),
     **{f"for {name}": _extend("leaf", NAMES, names(name)) for name in LEAF_NAMES},
     **{f"by address, for {name}": _all(_by_address, _extend("leaf", NAMES, names(name))) for name in LEAF_NAMES[-4:]},
+    **{f"with {name}": _extend("leaf", NAMES, names(f"DNS:{HOST}", name)) for name in MALFORMED_URIS},
     "malformed name below other constraints": _all(
         _extend("leaf", NAMES, names(f"DNS:{HOST}", "DNS:absolute.")),
         _extend("root", CONSTRAINTS, subtrees(0xA1, "DN:other")),
@@ -338,6 +340,7 @@ def generate(singles: tuple[str, ...], combinations: int, seed: int) -> Iterator
     """A chain for each of ``singles``, and then chains with several random traits."""
     chooser = random.Random(seed)
     combinable = [trait for trait in TRAITS if "Ed448" not in trait]  # a server may refuse to send it to Go
+    combinable = [trait for trait in combinable if not trait.endswith(MALFORMED_URIS)]  # they hide all other traits
     chosen = [chooser.sample(combinable, chooser.randint(2, 3)) for _ in range(combinations)]
     for number, traits in enumerate([*([trait] for trait in singles), *chosen]):
         yield Chain(str(number), *traits)

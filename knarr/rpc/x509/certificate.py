@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
 
-from knarr.rpc.x509 import der
+from knarr.rpc.x509 import der, syntax
 
 PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
 EMAIL, DNS, URI, IP = (der.IMPLICIT + number for number in (1, 2, 6, 7))
@@ -65,6 +65,8 @@ class Certificate:
             raise ValueError("the two signature algorithms differ")
         self.issuer = issuer.expect(der.SEQUENCE)
         self.subject = subject.expect(der.SEQUENCE)
+        syntax.check_distinguished_name(self.issuer)
+        syntax.check_distinguished_name(self.subject)
         self.not_before, self.not_after = map(_read_time, validity.children())
         self._read_key(key)
         for field in optional:
@@ -118,6 +120,9 @@ class Certificate:
             self.intermediates_max = _read_count(fields, der.INTEGER)
         elif oid == ALTERNATIVE_NAMES:
             self.names = _read_names(der.read(value).children(), address_sizes=(4, 16))
+            for type_, name in self.names:
+                if type_ == URI:
+                    syntax.parse_uri_host(name.decode())
             return bool(self.names)
         elif oid == NAME_CONSTRAINTS:
             return self._read_name_constraints(der.read(value).children())
@@ -147,6 +152,8 @@ class Certificate:
         self.has_name_constraints = True
         self.permitted = _read_names(permitted, address_sizes=(8, 32))
         self.excluded = _read_names(excluded, address_sizes=(8, 32))
+        for type_, subtree in (*self.permitted, *self.excluded):
+            _check_subtree(type_, subtree)
         return all(name.tag in NAME_TYPES for name in (*permitted, *excluded))
 
 
@@ -176,6 +183,19 @@ def _read_names(elements: list[der.Element], address_sizes: tuple[int, int]) -> 
         if not is_valid:
             raise ValueError(f"malformed name {name!r}")
     return names
+
+
+def _check_subtree(type_: int, subtree: bytes) -> None:
+    if type_ == IP:
+        syntax.check_network(subtree)
+    elif type_ == EMAIL and b"@" in subtree:
+        syntax.parse_mailbox(subtree.decode())
+    elif subtree.startswith(b"."):  # all subdomains
+        syntax.check_domain(f"*{subtree.decode()}")
+    elif type_ == URI:
+        syntax.check_uri_domain(subtree.decode())
+    else:
+        syntax.check_domain(subtree.decode())
 
 
 def _read_time(element: der.Element) -> datetime:

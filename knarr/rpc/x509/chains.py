@@ -25,8 +25,8 @@ class UntrustedError(ValueError):
 
 def verify(
     presented: Sequence[bytes], roots: Iterable[Certificate], now: datetime, purpose: str, host: str | None = None
-) -> None:
-    """Raises UntrustedError unless the peer is trusted for this purpose and, if one is given, for this host.
+) -> Chain:
+    """Return a chain that is valid for this purpose and, if one is given, for this host. Raises UntrustedError.
 
     ``presented`` has the peer's own certificate first, and then any others, in DER.
     """
@@ -37,11 +37,12 @@ def verify(
     except ValueError as err:
         raise UntrustedError(f"cannot parse the certificate: {err}") from err
     _check_certificate(leaf, now)
-    _Search(list(roots), intermediates, now, purpose).run(leaf)
+    chain = _Search(list(roots), intermediates, now, purpose).run(leaf)
     if host is not None and not names.is_valid_for(leaf, host):
         if hosts := names.describe_names(leaf):
             raise UntrustedError(f"certificate is valid for {hosts}, not {host}")
         raise UntrustedError(f"certificate needs {host} as a subject alternative name; a common name is not enough")
+    return chain
 
 
 class _Search:
@@ -52,15 +53,17 @@ class _Search:
         self._candidates = 0
         self._issuer_error = ""
 
-    def run(self, leaf: Certificate) -> None:
-        """Raises UntrustedError if there is no valid chain."""
+    def run(self, leaf: Certificate) -> Chain:
+        """Return the first valid chain. Raises UntrustedError if there is none."""
         is_root = any(root.raw == leaf.raw for root in self._roots)
         chain_error = ""
         for chain in [(leaf,)] if is_root else self._complete((leaf,)):
             try:
-                return _check_chain(chain, self._purpose)
+                _check_chain(chain, self._purpose)
             except ValueError as err:
                 chain_error = str(err)
+            else:
+                return chain
         if chain_error:
             raise UntrustedError(chain_error)
         if self._issuer_error:

@@ -2,9 +2,9 @@
 
 import re
 from ipaddress import ip_address
-from urllib.parse import urlsplit
 
-from knarr.rpc.x509.certificate import DNS, EMAIL, IP, URI, Certificate
+from knarr.rpc.x509 import syntax
+from knarr.rpc.x509.certificate import DNS, EMAIL, IP, Certificate
 
 HOST_NAME = re.compile(r"(\w[\w-]*\.)*\w[\w-]*", re.ASCII)
 IPV4_MAPPED = bytes(10) + b"\xff\xff"
@@ -37,8 +37,8 @@ def check_constraints(certificate: Certificate, ca: Certificate) -> None:
     if not ca.has_name_constraints:
         return
     for type_, name in certificate.names:
-        if type_ == DNS and name and b"" in name.split(b"."):
-            raise ValueError(f"the name {name.decode()!r} is malformed, and a CA has name constraints")
+        if type_ != IP:
+            _domain_of(type_, name)  # it must be well-formed, even if only other types of names are constrained
         permitted = [subtree for other, subtree in ca.permitted if other == type_]
         excluded = [subtree for other, subtree in ca.excluded if other == type_]
         is_permitted = any(_is_within(type_, name, subtree) for subtree in permitted)
@@ -50,8 +50,10 @@ def check_constraints(certificate: Certificate, ca: Certificate) -> None:
 
 def _overlaps(type_: int, name: bytes, subtree: bytes) -> bool:
     """Whether the subtree contains the name, or a name that it matches as a wildcard."""
-    if type_ == DNS and name.startswith(b"*.") and subtree.lower().partition(b".")[2] == name[2:].lower():
-        return True
+    if type_ != IP and b"@" not in subtree:
+        label, _, parent = _domain_of(type_, name).lower().partition(".")
+        if label.startswith("*") and parent and subtree.decode().lower().partition(".")[2] == parent:
+            return True
     return _is_within(type_, name, subtree)
 
 
@@ -61,22 +63,30 @@ def _is_within(type_: int, name: bytes, subtree: bytes) -> bool:
         network = int.from_bytes(subtree[:size])
         mask = int.from_bytes(subtree[size:])
         return len(subtree) == 2 * size and int.from_bytes(name) & mask == network & mask
-    domain = name.decode()
+    domain = _domain_of(type_, name)
     constraint = subtree.decode()
-    if type_ == EMAIL:
-        mailbox, _, domain = domain.rpartition("@")
-        if "@" in constraint:
-            other_mailbox, _, other_domain = constraint.rpartition("@")
-            return mailbox == other_mailbox and domain.lower() == other_domain.lower()
-    elif type_ == URI:
-        domain = urlsplit(domain).hostname or ""
-        if _pack_address(domain):
-            raise ValueError(f"the URI {name.decode()} has no domain to match against name constraints")
-    if "" in domain.split("."):
-        raise ValueError(f"{name.decode()!r} cannot be matched against name constraints")
+    if type_ == EMAIL and "@" in constraint:
+        mailbox, _ = syntax.parse_mailbox(name.decode())
+        other_mailbox, other_domain = syntax.parse_mailbox(constraint)
+        return mailbox == other_mailbox and domain.lower() == other_domain.lower()
     domain = domain.lower()
     constraint = constraint.lower()
     return not constraint or domain == constraint or domain.endswith("." + constraint.removeprefix("."))
+
+
+def _domain_of(type_: int, name: bytes) -> str:
+    """The part of a name that constraints apply to. Raises ValueError if the name is malformed or lacks that part."""
+    text = name.decode()
+    if type_ == EMAIL:
+        return syntax.parse_mailbox(text)[1]
+    if type_ == DNS:
+        syntax.check_domain(text)
+        return text
+    host = syntax.parse_uri_host(text)
+    if not host or ":" in host or "]" in host:
+        raise ValueError(f"the URI {text} has no domain to match against name constraints")
+    syntax.check_uri_domain(host)
+    return host
 
 
 def _pack_address(host: str) -> bytes:

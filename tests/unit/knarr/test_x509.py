@@ -9,12 +9,12 @@ import socket
 import ssl
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from support.certificate_chains import HOST, Chain
+from support.certificate_chains import CONSTRAINTS, HOST, NAMES, Chain, names, subtrees
 
 from knarr.control.api.errors import Unavailable
 from knarr.control.apiserver.kubelets import HttpKubelet
@@ -23,7 +23,7 @@ from knarr.control.apiserver.store.backends import load_ca_bundle
 from knarr.control.client.http.login import Credentials, Login
 from knarr.cri_runtime.images.client.trust import Trust
 from knarr.rpc.tls import TLS, default_context
-from knarr.rpc.x509.certificate import read_bundle
+from knarr.rpc.x509.certificate import Certificate, read_bundle
 from knarr.rpc.x509.chains import SERVER_AUTH, UntrustedError, verify
 
 CLIENTS: dict[str, Callable[[Path, Path], ssl.SSLContext]] = {
@@ -145,6 +145,43 @@ def test_a_damaged_certificate_is_rejected_without_another_error() -> None:
             presented = [*chain.presented[:index], bytes(damaged), *chain.presented[index + 1 :]]
             with pytest.raises(UntrustedError):
                 verify(presented, roots, datetime.now(UTC), SERVER_AUTH, HOST)
+
+
+def test_only_a_root_may_be_of_version_1() -> None:
+    """Otherwise, anyone with a version 1 certificate could issue certificates for any name."""
+    chain = Chain("", "root: version 1")
+    verify(chain.presented, read_bundle(chain.bundle), datetime.now(UTC), SERVER_AUTH, HOST)
+    chain = Chain("", "ca: version 1")
+    with pytest.raises(UntrustedError, match="unknown authority"):
+        verify(chain.presented, read_bundle(chain.bundle), datetime.now(UTC), SERVER_AUTH, HOST)
+
+
+NAME_VERDICTS = {
+    ("", True): ("URI:urn:uuid:1", "URI:https://[::1]:4/", "URI:a/b?%", "DNS:a..b", "email:me"),
+    ("", False): ("URI:x://a..b", "URI:x://a.", "URI:x://a:b", "URI:x://[a]", "URI:x://^@a", "URI:/%z", "URI:1:a"),
+    ("DNS:other", True): ("URI:spiffe://me@a.b:80/c", 'email:"m e"@a.b', "DNS:*.a"),
+    ("DNS:other", False): ("URI:urn:uuid:1", "URI:https://10.0.0.1/", "email:me", "email:m..e@a", "DNS:a b"),
+    ("email:me@a.b", False): ('email:"me"@a.b',),
+    **{(subtree, False): ("DNS:a",) for subtree in ("DNS:b..c", "DNS:.", "URI:10.0.0.1", "email:@b")},
+}
+"""The names that Go 1.26 accepts and rejects, by the subtree that the CA excludes."""
+
+
+@pytest.mark.parametrize(("excluded", "is_valid"), NAME_VERDICTS)
+def test_malformed_names_are_rejected(excluded: str, is_valid: bool) -> None:
+    chain = Chain("")
+    chain.ca.extensions[CONSTRAINTS] = subtrees(0xA1, excluded) if excluded else None
+    for name in NAME_VERDICTS[excluded, is_valid]:
+        chain.leaf.extensions[NAMES] = names(name)
+        with nullcontext() if is_valid else pytest.raises(UntrustedError):
+            verify([chain.leaf.sign(), chain.ca.sign()], read_bundle(chain.bundle), datetime.now(UTC), SERVER_AUTH)
+
+
+def test_a_distinguished_name_must_fit_its_string_type() -> None:
+    leaf = Chain("a_b").leaf
+    leaf.issuer_tag = 0x13  # PrintableString
+    with pytest.raises(ValueError, match="malformed name"):
+        Certificate(leaf.sign())
 
 
 def test_the_search_is_bounded() -> None:
