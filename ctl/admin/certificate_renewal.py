@@ -48,7 +48,7 @@ def renew_logins(cluster: LocalCluster) -> list[str]:
         pki.renew_users(
             cluster.layout.pki, lambda user, valid_from_s: revocations.is_revoked(revoked(), user, valid_from_s)
         )
-    except (OSError, errors.ApiError) as err:
+    except (OSError, errors.ApiError, revocations.MalformedList) as err:
         problems.append(f"the certificates of users are not renewed: {err}")
     return [*problems, *cluster_kubeconfig.update_certificates(cluster.layout)]
 

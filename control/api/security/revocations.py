@@ -6,6 +6,7 @@ A revocation covers all certificates of a name that were issued up to that time,
 import json
 from collections.abc import Mapping
 from functools import lru_cache
+from typing import Any
 
 NAMESPACE, NAME, KEY = "kube-system", "knarr-revoked", "users.json"
 """The ConfigMap with the list, and its key: user names, each with a Unix time."""
@@ -17,13 +18,36 @@ JOIN_S = 900
 """A joining node registers within this time after it receives its certificate."""
 
 
+class MalformedList(ValueError):
+    """The list cannot be read, so any certificate may be revoked."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            f"the revocation list is malformed: {KEY} must be a JSON object of user names and Unix times. "
+            f"An administrator can repair it with 'ctl edit configmap {NAME} -n {NAMESPACE}'"
+        )
+
+
 @lru_cache(maxsize=2)
 def parse(text: str) -> Mapping[str, int]:
-    """The time of each user's revocation. Empty if the text is malformed."""
+    """The time of each user's revocation. Raises MalformedList, also for an empty text."""
     try:
-        return {name: int(time) for name, time in json.loads(text).items()}
-    except (ValueError, TypeError, AttributeError, OverflowError):
-        return {}
+        revoked = json.loads(text, object_pairs_hook=_read_entries)
+    except (ValueError, TypeError, OverflowError, RecursionError) as err:
+        raise MalformedList from err
+    if not isinstance(revoked, dict):
+        raise MalformedList
+    return revoked
+
+
+def _read_entries(entries: list[tuple[str, Any]]) -> dict[str, int]:
+    """If a name is repeated, its latest time counts."""
+    revoked: dict[str, int] = {}
+    for name, time in entries:
+        if isinstance(time, bool) or int(time) < 0:
+            raise ValueError(f"{time} is not a Unix time")
+        revoked[name] = max(int(time), revoked.get(name, 0))
+    return revoked
 
 
 def is_revoked(revoked: Mapping[str, int], user: str, valid_from_s: float) -> bool:

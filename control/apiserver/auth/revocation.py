@@ -23,16 +23,18 @@ def require_not_revoked(user: User, feed: Feed) -> User:
 
 
 def check_caller(feed: Feed) -> None:
-    """Raise Unauthorized if the certificate of the current request has been revoked.
+    """Raise Unauthorized if the certificate of the current request has been revoked, or the list is malformed.
 
     The list does not apply to ``system:masters``, so that it cannot lock the administrator out.
     """
     user, config_map = _caller.get(), feed.cache(CONFIG_MAPS).get(LIST)
     if user is None or config_map is None or user.valid_from_s is None or MASTERS in user.groups:
         return
-    if revocations.is_revoked(
-        revocations.parse(config_map.data.get(revocations.KEY, "")), user.name, user.valid_from_s
-    ):
+    try:
+        revoked = revocations.parse(config_map.data.get(revocations.KEY, ""))
+    except revocations.MalformedList as err:
+        raise Unauthorized(str(err)) from err
+    if revocations.is_revoked(revoked, user.name, user.valid_from_s):
         remedy = "run 'ctl join --again' with a new token" if user.node else "ask an administrator for a new one"
         message = f"this certificate of {user.name} is revoked: {remedy}"
         cause = Cause(CERTIFICATE_REVOKED, message)

@@ -87,7 +87,12 @@ async def _record_revocations(client: Client, users: Sequence[str]) -> None:
             config_map = await client.get(ConfigMap, revocations.NAME, revocations.NAMESPACE)
         except errors.NotFound:
             config_map = ConfigMap(metadata={"name": revocations.NAME, "namespace": revocations.NAMESPACE})
-        revoked = {**revocations.parse(config_map.data[revocations.KEY]), **dict.fromkeys(users, int(time.time()))}
+            config_map.data[revocations.KEY] = "{}"
+        try:
+            earlier = revocations.parse(config_map.data[revocations.KEY])
+        except revocations.MalformedList as err:  # a new list would make the revoked certificates valid again
+            raise CtlError(str(err)) from err
+        revoked = {**earlier, **dict.fromkeys(users, int(time.time()))}
         config_map.data[revocations.KEY] = json.dumps(revoked, indent=2)
         with suppress(errors.Conflict, errors.AlreadyExists):
             await (client.update if config_map.metadata.resourceVersion else client.create)(config_map)

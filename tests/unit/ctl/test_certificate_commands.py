@@ -25,3 +25,14 @@ async def test_a_revocation_keeps_those_of_other_users_and_extends_an_earlier_on
     await _record_revocations(client, ["bob"])
     revoked = json.loads(client.all(ConfigMap)[0].data["users.json"])
     assert revoked["ann"] == 1 < revoked["bob"]
+
+
+async def test_a_revocation_creates_a_missing_list_but_does_not_replace_a_malformed_one():
+    client = MemoryClient()
+    await _record_revocations(client, ["ann"])
+    (config_map,) = client.all(ConfigMap)
+    config_map.data["users.json"] += ","
+    await client.update(config_map)
+    with pytest.raises(CtlError, match="malformed"):
+        await _record_revocations(client, ["bob"])
+    assert client.all(ConfigMap)[0].data == config_map.data

@@ -98,6 +98,15 @@ def test_a_revocation_covers_the_certificates_issued_until_then(user, is_revoked
         assert Context().run(require_not_revoked, user, feed_of(revocations)) is user
 
 
+@pytest.mark.parametrize("text", [None, "", "{", "[]", "null", '{"bob": "now"}', '{"bob": true}', '{"a": {"bob": 1}}'])
+def test_a_malformed_revocation_list_admits_only_the_certificates_of_administrators(text):
+    revocations = make("configmaps", "kube-system/knarr-revoked")
+    revocations.data.update({"misspelled": "{}"} if text is None else {"users.json": text})
+    with pytest.raises(errors.Unauthorized, match="ctl edit configmap knarr-revoked"):
+        Context().run(require_not_revoked, User("ann", valid_from_s=0), feed_of(revocations))
+    assert Context().run(require_not_revoked, User("ann", ("system:masters",), valid_from_s=0), feed_of(revocations))
+
+
 @pytest.mark.parametrize("is_recreated", [False, True])
 @pytest.mark.parametrize("obj", [ACCOUNT, pod()], ids=["account", "pod"])
 async def test_a_token_is_invalid_once_its_account_or_its_pod_is_deleted(obj, is_recreated):
