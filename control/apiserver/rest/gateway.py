@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -208,11 +207,11 @@ class Gateway:
             check_timeout(request.query)
         store = await self._store_error() if path.startswith(health.WITH_STORE) else ""
         healthy = self._health.respond(path, "verbose" in request.query, request.query.getall("exclude", ()), store)
+        if healthy is not None or path == "/version":
+            await self._admit_public(request, path)
         if healthy is not None:
             return web.Response(status=healthy[0], text=healthy[1])
         if path == "/version":
-            with suppress(errors.ApiError):  # the version is public, even with expired credentials
-                self._classify(request, await self._user(request), path)
             return responses.document(discovery_handler.version())
         agent = request.headers.get("User-Agent", "")
         trace_id.set(trace_of(request.headers.get("traceparent", "")))
@@ -247,6 +246,17 @@ class Gateway:
             return document
         raise errors.NotFound("the server could not find the requested resource")
 
+    async def _admit_public(self, request: web.Request, path: str) -> None:
+        """A public path needs no credentials, but those that are sent must be valid. Raises Unauthorized, Forbidden."""
+        if self._authenticate is not None and token_of(request) is None:
+            return
+        try:
+            self._classify(request, await self._user(request), path)
+        except (errors.Unauthorized, errors.Forbidden):
+            raise
+        except errors.ApiError:
+            pass  # health checks must also respond while the store cannot confirm a token
+
     async def _store_error(self) -> str:
         """Why the store cannot be used, or "". The text names no directory, since health checks are public."""
         if self._registry.feed.is_suspended:
@@ -270,7 +280,9 @@ class Gateway:
         if self._authenticate is not None:
             return require_not_revoked(self._authenticate(token_of(request)), self._registry.feed)
         transport = request.transport
-        tls = transport.get_extra_info("ssl_object") if transport is not None else None
+        if transport is None:  # it must not pass for a connection without TLS
+            raise errors.Unauthorized("the client has disconnected")
+        tls = transport.get_extra_info("ssl_object")
         if tls is None:
             return LOCAL
         if certificate := tls.getpeercert(binary_form=True):

@@ -23,10 +23,13 @@ def offered_protocols(request: web.Request) -> list[str]:
 
 
 def token_of(request: web.Request) -> str | None:
-    """The token of a request, from its header or its WebSocket protocols. None if missing, "" if malformed."""
-    if "Authorization" in request.headers:
-        scheme, _, token = request.headers["Authorization"].partition(" ")
-        return token.strip() if scheme.lower() == "bearer" else ""
+    """The token of a request, from its header or its WebSocket protocols. None if missing, "" if malformed.
+
+    As in Kubernetes, a header of another scheme or without a token counts as missing.
+    """
+    scheme, _, token = request.headers.get("Authorization", "").strip().partition(" ")
+    if scheme.lower() == "bearer" and token:
+        return token.strip()
     return bearer.split(request.headers.get("Sec-WebSocket-Protocol", ""))[1] if wants_upgrade(request) else None
 
 

@@ -83,7 +83,8 @@ async def test_a_token_authenticates_as_its_service_account(signing: Any, admin:
         )
         await admin.list(rbac.RoleBinding)  # wait for the caches to sync
         assert await status(token) == 200
-        assert await status(token[:-4]) == await status("") == 401
+        assert await status(token[:-4]) == 401
+        assert await status("") == 403  # anonymous
         other_audience = TokenRequest(spec={"audiences": ["vault"]})
         assert await status((await admin.create_token("default", "robot", other_audience)).status.token) == 401
         await admin.delete(core.Pod, "web", "default", grace_period_seconds=0)
