@@ -5,6 +5,7 @@ asyncio's TLS cannot be used: it closes a connection when the client half-closes
 """
 
 import asyncio
+import logging
 import socket
 import ssl
 from collections.abc import Callable
@@ -12,6 +13,9 @@ from contextlib import closing, suppress
 from typing import TypeVar
 
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.rpc.client_trust import rejection_of
+
+log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 CHUNK_BYTES = 1 << 16
@@ -43,6 +47,9 @@ class Connection:
 
     async def _copy_inbound(self, server: asyncio.StreamWriter) -> None:
         while data := await self._drive(lambda: self._tls.read(CHUNK_BYTES)):
+            if reason := rejection_of(self._tls):
+                log.info("connection closed", extra={"cause": reason})
+                return
             server.write(data)
             await server.drain()
         server.write_eof()

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from _warnings import warn  # the module warnings takes time to load
 
-from knarr.rpc.blocking_connection import Connection
+from knarr.rpc.blocking_connection import Connection, Unprocessed
 from knarr.rpc.lite_protobuf import Method
 from knarr.rpc.targets import NOT_CONNECTED
 
@@ -100,6 +100,8 @@ class Service:
         """``endpoint`` is ``unix:///path`` or ``host:port``. Raises OSError for a certificate that cannot be used."""
         self._connect_timeout_s = () if connect_timeout_s is None else (connect_timeout_s,)
         self._endpoint, self._methods = endpoint, methods
+        self._files = tls
+        self._has_connected = False
         self._tls = None if tls is None else tls.client_context()
 
     def __enter__(self) -> Self:
@@ -121,8 +123,10 @@ class Service:
             raise AttributeError(name)
 
         def ask(request: Any, metadata: Metadata = (), timeout: float | None = None) -> Response:
-            requests = request if method.takes_stream else (request,)
-            sent = (message.SerializeToString() for message in requests)
+            if method.takes_stream:
+                sent: Iterable[bytes] = (message.SerializeToString() for message in request)
+            else:
+                sent = [request.SerializeToString()]
             return Response(method.parse, self._call(method.path, sent, metadata, timeout))
 
         return ask
@@ -137,6 +141,7 @@ class Service:
         self, method: str, requests: Iterable[bytes], metadata: Metadata, timeout_s: float | None
     ) -> Generator[bytes, None, None]:
         """Yield the response messages as they arrive. Raises CallFailed."""
+        is_repeatable = self._idle is not None and isinstance(requests, list)
         connection = self._get_connection()
         try:
             trailers = yield from connection.run(method, requests, metadata, timeout_s)
@@ -145,7 +150,10 @@ class Service:
             raise CallFailed("DEADLINE_EXCEEDED", "timed out waiting for a response") from err
         except OSError as err:
             connection.close()
-            raise _unavailable(err) from err
+            if not (is_repeatable and isinstance(err, Unprocessed)):
+                raise _unavailable(err) from err
+            yield from self._call(method, requests, metadata, timeout_s)  # on a new connection
+            return
         except BaseException:
             connection.close()
             raise
@@ -160,6 +168,12 @@ class Service:
             if idle.can_reuse():
                 return idle
             idle.close()
+        if self._files is not None and self._has_connected:
+            try:
+                self._tls = self._files.client_context()  # the certificate may have been renewed
+            except OSError:
+                pass  # a renewal has written only some of the files
+        self._has_connected = True
         try:
             return Connection(self._endpoint, self._tls, *self._connect_timeout_s)
         except OSError as err:

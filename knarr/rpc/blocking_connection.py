@@ -47,6 +47,10 @@ class NotGrpc(ConnectionError):
         super().__init__("the endpoint does not speak gRPC")
 
 
+class Unprocessed(ConnectionError):
+    """The server has closed the connection, and reported that it has not processed the call."""
+
+
 def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any:
     """Connect to ``endpoint``. Raises OSError."""
     if endpoint.startswith("unix:"):
@@ -102,7 +106,7 @@ class Connection(Events):
         """Received message bytes that have not been yielded yet."""
         self._trailers: dict[str, str] | None = None
         """The trailers of the call; None until it has ended."""
-        self._failure = ""
+        self._failure: ConnectionError | None = None
         """Why the call cannot complete. Messages received earlier are still yielded."""
         self._core = Core(self, True, time.monotonic)
         settings = {frames.SETTINGS_HEADER_TABLE_SIZE: 0, frames.SETTINGS_INITIAL_WINDOW_SIZE: RECEIVE_WINDOW_BYTES}
@@ -141,7 +145,7 @@ class Connection(Events):
             self._receive()
 
     def _begin(self, method: str, metadata: Metadata, timeout_s: float | None) -> Stream:
-        self._trailers, self._deadline, self._failure = None, None, ""
+        self._trailers = self._deadline = self._failure = None
         if timeout_s is not None:
             self._deadline = time.monotonic() + timeout_s
             metadata = (*metadata, ("grpc-timeout", f"{round(timeout_s * 1e3)}m"))
@@ -189,7 +193,7 @@ class Connection(Events):
     def _receive(self) -> None:
         """Flush buffered frames, and handle the next incoming data. Raises OSError if the call is lost."""
         if self._failure:
-            raise ConnectionError(self._failure)
+            raise self._failure
         self._flush()
         self._apply_deadline()
         try:
@@ -218,10 +222,10 @@ class Connection(Events):
 
     def on_reset(self, stream: Stream, code: int) -> None:
         """See Events."""
-        self._failure = "the server reset the stream"
+        self._failure = ConnectionError("the server reset the stream")
 
     def on_goaway(self, last: int, text: str) -> None:
         """See Events."""
         self._is_reusable = False
         if last < self._core.last_stream:
-            self._failure = text or "the server is shutting down"
+            self._failure = Unprocessed(text or "the server is shutting down")

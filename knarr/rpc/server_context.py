@@ -2,21 +2,40 @@
 
 import logging
 import ssl
+import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+from knarr.rpc.client_trust import ClientChain, ServerConnection
 
 log = logging.getLogger(__name__)
+
+CHECK_INTERVAL_S = 1.0
+"""How long open connections may take to notice that the CA file has changed."""
+CHAINS_MAX = 1024
+"""The number of clients whose chains are kept for resumed sessions, which contain only the client's own certificate."""
 
 
 class ReloadingServerContext(ssl.SSLContext):
     """A server's TLS context. Once its files have changed, new connections get a new context."""
 
+    sslobject_class = ServerConnection
+
     def __new__(cls, *_: object) -> "ReloadingServerContext":
         return super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
 
-    def __init__(self, configure: Callable[[ssl.SSLContext], None], mtimes: Callable[[], list[int]]) -> None:
+    def __init__(
+        self, configure: Callable[[ssl.SSLContext], None], mtimes: Callable[[], list[int]], client_ca: Path | None
+    ) -> None:
         """``configure`` loads the files into a context; ``mtimes`` returns their modification times. Raises OSError."""
         self._configure, self._mtimes = configure, mtimes
         self._written_at = mtimes()
+        self._client_ca = client_ca
+        self._bundle = client_ca.read_bytes() if client_ca else b""
+        self._check_at = 0.0
+        self._reload_error = ""
+        self._chains: dict[bytes, ClientChain] = {}
         self._protocols: list[str] = []
         self._successor: ReloadingServerContext | None = None
         configure(self)
@@ -27,17 +46,57 @@ class ReloadingServerContext(ssl.SSLContext):
         self._protocols = [*alpn_protocols]
         super().set_alpn_protocols(self._protocols)
 
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        """See ssl. Pass the result to ``client_trust.rejection_of`` for each request."""
+        connection = super().wrap_bio(*arguments, **options)
+        assert isinstance(connection, ServerConnection)
+        connection.find_chain = self._find_chain
+        connection.current_bundle = self._current_bundle
+        return connection
+
     def newest(self) -> "ReloadingServerContext":
         """Return the context for a new connection; reload the files if they have changed."""
         current = self._successor or self
         try:
             if self._mtimes() != current._written_at:
-                current = ReloadingServerContext(self._configure, self._mtimes)
+                current = ReloadingServerContext(self._configure, self._mtimes, self._client_ca)
                 current.set_alpn_protocols(self._protocols)
                 self._successor = current
+            self._reload_error = ""
         except OSError as err:  # perhaps not all files are written yet; the next connection tries again
-            log.warning("cannot reload certificates: the previous ones stay in use", extra={"cause": str(err)})
+            if str(err) != self._reload_error:
+                log.warning("cannot reload certificates: the previous ones stay in use", extra={"cause": str(err)})
+            self._reload_error = str(err)
         return current
+
+    def _current_bundle(self) -> bytes:
+        if (now := time.monotonic()) >= self._check_at:
+            self._check_at = now + CHECK_INTERVAL_S
+            self.newest()
+        return (self._successor or self)._bundle
+
+    def _find_chain(self, connection: Any) -> ClientChain | None:
+        """The client's chain after a handshake; None if it has sent no certificate."""
+        leaf = connection.getpeercert(binary_form=True)
+        if not leaf:
+            return None
+        chain = self._chains.pop(leaf, None) or ClientChain([leaf])
+        if not connection.session_reused:
+            native = connection._sslobj  # its chains are public only from Python 3.13 on
+            presented = [ssl.PEM_cert_to_DER_cert(member.public_bytes()) for member in native.get_unverified_chain()]
+            if presented != chain.presented:
+                chain = ClientChain(presented)
+            if isinstance(connection.context, ReloadingServerContext):  # with Go's rules, OpenSSL has not seen the CAs
+                periods = [_validity(member.get_info()) for member in native.get_verified_chain()]
+                chain.record_verified(connection.context._bundle, periods)
+        self._chains[leaf] = chain
+        if len(self._chains) > CHAINS_MAX:
+            del self._chains[next(iter(self._chains))]
+        return chain
+
+
+def _validity(fields: dict[str, str]) -> tuple[float, float]:
+    return ssl.cert_time_to_seconds(fields["notBefore"]), ssl.cert_time_to_seconds(fields["notAfter"])
 
 
 def _select_context(connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:

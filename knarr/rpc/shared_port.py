@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from knarr.rpc import http2
+from knarr.rpc.client_trust import guard_http
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -51,7 +52,9 @@ class SharedServer(http2.Server):
         if self._http is None:
             # In a thread, since it takes some 0.3 s and must not block other clients.
             make = await asyncio.get_running_loop().run_in_executor(None, self._load)
-            self._http = self._http or make()
+            if self._http is None:
+                self._http = make()
+                guard_http(self._http)
         return self._http()
 
 

@@ -37,7 +37,7 @@ class TLS:
         """Return a server's TLS context. New connections use changed files. Raises OSError for an unusable file."""
         from knarr.rpc.server_context import ReloadingServerContext
 
-        return ReloadingServerContext(self._configure_server, self.written_at)
+        return ReloadingServerContext(self._configure_server, self.written_at, self.ca if self.mutual else None)
 
     def _configure_server(self, context: ssl.SSLContext) -> None:
         import ssl

@@ -11,6 +11,7 @@ from aiohttp import web
 
 from knarr.control.api import errors
 from knarr.control.apiserver.rest.responses import error_response
+from knarr.rpc.client_trust import guard_http
 
 HEAD_S, BODY_S = 30.0, 60.0
 """Timeouts for receiving the head of a request and its body. The TLS handshake has the timeout of a head."""
@@ -92,6 +93,7 @@ async def serving(app: web.Application, listen: str, tls: SSLContext | None) -> 
     await runner.setup()
     server, loop = runner.server, asyncio.get_running_loop()
     assert server is not None
+    guard_http(server, lambda reason: error_response(errors.Unauthorized(reason)))
     server.request_handler = partial(_handle, server.request_handler)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(runner.cleanup)

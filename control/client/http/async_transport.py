@@ -81,7 +81,9 @@ class AsyncTransport:
         """Send a request and return the response once its headers have arrived. Raises ApiError."""
         limit = aiohttp.ClientTimeout(total=timeout_s, sock_connect=self._connect_s)
         try:
-            session, headers = await self._get_session(), await asyncio.to_thread(self._credentials.headers)
+            session = await self._get_session()
+            written_at = self._written_at
+            headers = await asyncio.to_thread(self._credentials.headers)
             with _unmask_proxy_errors():
                 response = await session.request(
                     call.method,
@@ -95,8 +97,10 @@ class AsyncTransport:
             raise route_error(self.server, self._proxy, err, is_unsent) from err
         except PROXY_ERRORS as err:
             raise route_error(self.server, self._proxy, err, is_unsent=True) from err
-        if response.status == 401:  # the certificate may have expired, and its file may have a new one
+        if response.status == 401 and is_first and self._credentials.written_at() not in (0, written_at):
+            response.close()  # the certificate may have expired, and its file has a new one
             self._check_at = 0.0
+            return await self.send(call, timeout_s, is_first=False)
         if response.status == 401 and is_first and self._credentials.forget():
             response.close()
             await self.aclose()

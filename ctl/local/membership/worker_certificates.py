@@ -18,12 +18,11 @@ from knarr.control.api.errors import CERTIFICATE_REVOKED
 from knarr.control.api.security import nodecertificates, renewaltokens
 from knarr.control.api.security.ca_certificates import covers
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.host import processes
 from knarr.ctl.local.host.clients import api_servers
 from knarr.ctl.local.host.readiness import waiting_for
 from knarr.ctl.local.membership import discovery
 from knarr.ctl.local.state.cluster import LocalCluster
-from knarr.ctl.local.state.components import SERVING, kubelet
+from knarr.ctl.local.state.components import SERVING
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import Node, nodes
@@ -31,8 +30,6 @@ from knarr.ctl.local.state.pki import LEAF_LIFETIME, write_private
 from knarr.ctl.local.state.settings import PORTS
 from knarr.rpc.tls import TLS, default_context
 
-KUBELET_S = 8.0
-"""How long to leave the renewal to a running kubelet, whose open connection to the API server may still work."""
 RETRY_S = 2.0
 REJOIN = "run what 'ctl token create' prints on a control plane here, with --again"
 
@@ -45,11 +42,8 @@ def renew_worker(cluster: LocalCluster, timeout_s: float = 0.0) -> None:
     layout = cluster.layout
     node = nodes(cluster.settings)[0]
     tls = layout.tls(node.kubelet)
-    is_running = processes.find(kubelet(cluster, node), layout) is not None
     started, reported = time.monotonic(), ""
     _update_ca(tls, api_servers(cluster))
-    while is_running and not _is_valid(_read(tls)) and time.monotonic() < started + KUBELET_S:
-        time.sleep(0.2)
     for pair in (tls, layout.tls(SERVING)):
         _finish_rotation(pair)
     if not _is_valid(_read(tls)) and cluster.settings.control_plane.is_upstream:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from knarr.rpc.client_trust import rejection_of
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.call import Call
 from knarr.rpc.http2.frames import ErrorCode, H2ConnectionError, H2StreamError
@@ -49,6 +50,7 @@ class Connection(asyncio.Protocol):
         self.draining = False
         """Whether new calls are refused."""
         self._transport: Any = None
+        self._tls: ssl.SSLObject | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._held = 0
         self._last_received_at = self.loop.time()
@@ -61,9 +63,9 @@ class Connection(asyncio.Protocol):
         self._transport = self.sender.transport = transport
         self.server.connections.add(self)
         self.peer = _peer(transport.get_extra_info("peername"))
-        ssl_object = transport.get_extra_info("ssl_object")
-        if ssl_object is not None:
-            self.auth_context = _auth_context(ssl_object)
+        self._tls = transport.get_extra_info("ssl_object")
+        if self._tls is not None:
+            self.auth_context = _auth_context(self._tls)
         self._timer = self.loop.call_later(PREFACE_TIMEOUT_S, self._on_preface_timeout)
         settings = {
             frames.SETTINGS_MAX_CONCURRENT_STREAMS: STREAMS_MAX,
@@ -103,6 +105,8 @@ class Connection(asyncio.Protocol):
             return
         self._last_received_at, had_preface = self.loop.time(), self.sender.has_preface
         try:
+            if self._tls is not None and (reason := rejection_of(self._tls)):
+                raise H2ConnectionError(ErrorCode.NO_ERROR, reason)
             self.sender.receive(data)
             if not had_preface and self.sender.has_preface and not self.sender.is_closed:
                 self._schedule_keepalive()

@@ -1,4 +1,7 @@
-"""knarr and the kube-apiserver on PATH accept the same generated chains, from webhooks and from clients."""
+"""knarr and the kube-apiserver on PATH accept the same generated chains, from webhooks and from clients.
+
+They also reject the same tokens, and the same certificates on open connections.
+"""
 
 import http.client
 import json
@@ -6,6 +9,7 @@ import os
 import shutil
 import ssl
 import threading
+import time
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -14,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.certificate_chains import HOST, TRAITS, Chain, generate
+from support.certificate_chains import HOST, MALFORMED_URIS, TRAITS, Chain, generate
 from support.envtest import ControlPlane, write_certificate
 from support.waiting import until
 
@@ -27,7 +31,7 @@ MALFORMED = ("negative serial", "critical key identifier", "secp256k1")
 RULE = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}
 COMMON = ("plain", "named as its CA", "named as its CA, and forged", "rotated root", "intermediate is trusted")
 COMMON += ("only a common name", "by address", "leaf: SHA1", "leaf: expired", "leaf: for servers", "ca: not a CA")
-COMMON += ("malformed name below other constraints",)
+COMMON += ("malformed name below other constraints", "ca: version 1", *(f"with {uri}" for uri in MALFORMED_URIS))
 ALL = pytest.param(tuple(TRAITS), 400, marks=pytest.mark.long, id="all")
 
 
@@ -152,3 +156,50 @@ def test_the_same_chains_are_accepted(assets: Path, tmp_path: Path, traits: tupl
     print(f"of {len(chains)} chains, kube-apiserver accepted {accepted}")
     assert not differences, "\n".join(map(str, differences))
     assert all(len(chains) / 5 < count < len(chains) * 4 / 5 for count in accepted.values())
+
+
+def connect(plane: ControlPlane, certificate: Path | None = None) -> http.client.HTTPSConnection:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(plane.ca)
+    if certificate:
+        context.load_cert_chain(certificate)
+    return http.client.HTTPSConnection("127.0.0.1", plane.port, context=context, timeout=30)
+
+
+def status_of(connection: http.client.HTTPSConnection, path: str, **headers: str) -> int:
+    connection.request("GET", path, headers=headers)
+    with connection.getresponse() as response:
+        response.read()
+        return response.status
+
+
+def test_credentials_are_checked_for_each_request(assets: Path, tmp_path: Path) -> None:
+    expiring = Chain("expiring")
+    replaced = Chain("replaced")
+    with start_both(assets, tmp_path, expiring.bundle + replaced.bundle) as planes, ExitStack() as stack:
+
+        def connect_both(chain: Chain | None = None) -> list[http.client.HTTPSConnection]:
+            file = chain and chain.write(tmp_path / "client.pem")
+            return [stack.enter_context(closing(connect(plane, file))) for plane in planes]
+
+        anonymous = connect_both()
+        until(lambda: status_of(anonymous[1], "/readyz") == 200)
+        for path in ("/version", "/version/", "/healthz", "/livez", "/readyz", "/api"):
+            for header in ("Bearer wrong", "bearer a.b.c", "Bearer", "Basic YTpi", ""):
+                ours, theirs = (status_of(connection, path, Authorization=header) for connection in anonymous)
+                assert ours == theirs, (path, header)
+
+        lifetime_s = 10
+        expiring.leaf.days = (-1, lifetime_s / 86400)
+        expiring.presented[0] = expiring.leaf.sign()
+        expiry = time.time() + lifetime_s
+        of_expiring = connect_both(expiring)
+        of_replaced = connect_both(replaced)
+        assert [status_of(connection, "/api") for connection in (*of_expiring, *of_replaced)] == [200] * 4
+        bundle = tmp_path / "clients.crt"
+        (tmp_path / "new.crt").write_bytes(bundle.read_bytes().replace(replaced.bundle, b""))
+        (tmp_path / "new.crt").replace(bundle)
+        for connection in of_replaced:
+            until(lambda connection=connection: status_of(connection, "/api") == 401)
+        until(lambda: time.time() > expiry)
+        assert [status_of(connection, "/version") for connection in of_expiring] == [401, 401]
