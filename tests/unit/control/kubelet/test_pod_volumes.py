@@ -11,6 +11,7 @@ from support.waiting import until_async
 
 from knarr.control.api import meta
 from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.control.kubelet.decisions.env import Sources
 from knarr.control.kubelet.pod_volumes import MountError, PodVolumes, affects_volumes
 from knarr.control.kubelet.shared_state import PodState
 from knarr.control.kubelet.storage.atomic_writer import Ownership, write_files
@@ -149,3 +150,23 @@ async def test_secrets_of_an_earlier_version_move_to_memory_once_no_container_ha
 def test_mount_points_are_created_only_inside_the_outer_volume(pod, others, expected):
     web = pod(mounting(outer="/app/", **{f"v{index}": path for index, path in enumerate(others)}))
     assert set(map(Path, nested_mount_points(web, "outer"))) == set(map(Path, expected))
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        {"secret": {"secretName": "s"}},
+        {"projected": {"sources": [{"secret": {"name": "s"}}]}},
+        {"projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}},
+    ],
+)
+def test_credentials_are_written_only_after_a_tmpfs_is_mounted(source, pod, tmp_path, monkeypatch):
+    """The mount is only recorded, so that the test needs no root."""
+    module = Volumes.__module__
+    contents = {}
+    monkeypatch.setattr(f"{module}.mount_tmpfs", lambda path, *_: contents.update({path: [*path.iterdir()]}))
+    monkeypatch.setattr(f"{module}.files_of", lambda *_: [File("token", b"secret", 0o600)])
+    web = pod(mounting(a="/a"), volumes=[{"name": "a", **source}])
+    path = Volumes(tmp_path).mount(web, web.spec.volumes[0], Sources())
+    assert contents == {path: []}
+    assert (path / "token").read_bytes() == b"secret"
