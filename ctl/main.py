@@ -156,13 +156,6 @@ LINUX_COMMANDS = (HOST_COMMANDS - PORTABLE_HOST_COMMANDS) | {"leave", "dev", "in
 """The commands that run or manage containers on this host."""
 QUIET_COMMANDS = (PORTABLE_HOST_COMMANDS - {"store"}) | {"__complete", "help", "kind"}
 """The commands that do not depend on the local cluster, and so print no warnings about it."""
-CLUSTER_FLAGS = {
-    "context_name": "--context",
-    "namespace": "--namespace",
-    "act_as": "--as",
-    "act_as_groups": "--as-group",
-}
-"""The global flags that ``HOST_COMMANDS`` do not read."""
 
 FLAGS = (
     option("--config", "--kubeconfig", metavar="FILE", help="The config file, in the format of a kubeconfig."),
@@ -245,8 +238,10 @@ def run(words: Sequence[str]) -> Any:
         command, context, values = read(ROOT, words, Context)
         if context.cluster_name is not None:
             _select_cluster(context, context.cluster_name)
-        if context.command_path[0] in HOST_COMMANDS:
-            _check_cluster_flags(context)
+        if context.given_flags:
+            from knarr.ctl.client.target_flags import check_target_flags
+
+            check_target_flags(context, values)
         _warn_of_interruptions(context)
         return command.run(context, **values)
     except HelpRequested as request:
@@ -266,27 +261,11 @@ def _select_cluster(context: Context, name: str) -> None:
     """Replace the state directory by that of a named cluster. Raises CtlError."""
     from knarr.ctl.local.state.named_clusters import state_dir_of
 
-    if vars(context).get("state_dir") not in (None, os.environ.get("KNARR_STATE_DIR")):
+    if "state_dir" in context.given_flags:
         raise UsageError("--cluster and --state-dir both select a cluster: omit one of them")
     context.state_dir = state_dir_of(name)
     for variable in ("KNARR_STATE_DIR", *RUNTIME_CHOICES):  # 'ctl env' may have set them for another cluster
         os.environ.pop(variable, None)
-
-
-def _check_cluster_flags(context: Context) -> None:
-    """Warn about flags that a command of this host ignores. Raises UsageError if it would stop or overwrite a cluster
-    that the user may not have meant."""
-    command = " ".join(context.command_path)
-    for flag in (flag for name, flag in CLUSTER_FLAGS.items() if getattr(context, name)):
-        if command in ("down", "recover", "backup restore"):
-            raise UsageError(
-                f"'ctl {command}' does not support {flag}: it acts on the whole cluster in {context.layout.state_dir}. "
-                "Omit the flag, or select another cluster with --state-dir"
-            )
-        echo(f"Warning: {flag} has no effect on 'ctl {command}', which works on this host", err=True)
-    if (context.config or context.server) and not (context.state_dir or context.runtime_flag or context.endpoints):
-        flag = "--kubeconfig" if context.config else "--server"
-        echo(f"Warning: {flag} has no effect on 'ctl {command}': select a cluster with --state-dir", err=True)
 
 
 def _warn_of_interruptions(context: Context) -> None:

@@ -59,6 +59,8 @@ class GlobalFlags:
     chunk_size: int | None = None
     act_as: str | None = None
     act_as_groups: Sequence[str] = ()
+    given_flags: Sequence[str] = ()
+    """The attributes that the command line sets, as opposed to the environment."""
     command_path: Sequence[str] = ()
     """The names of the command and of its groups, such as ``["set", "image"]``."""
     of_cri: Mapping[str, Any] = {}

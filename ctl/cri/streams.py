@@ -13,7 +13,7 @@ from knarr.ctl.cri.selection import find_containers
 from knarr.ctl.lib.console.stream_client import StreamTLS, forward_connection, run_stream
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
 
 tls_flags = cli.options(
     cli.option("--tls-sni", "--tls-server-name", default="localhost", metavar="NAME", help="Server name to verify."),
@@ -87,6 +87,8 @@ def _warn_ignored_transport(transport: object) -> None:
 
 
 async def _targets(cri: Cri, words: tuple[str, ...], filters: dict[str, Any]) -> tuple[list[str], list[str]]:
+    if filters["latest"] or filters["last"]:
+        refuse_with("--latest or --last", {"--state": filters["state"]})
     if any(filters.values()):
         ids = [container.id for container in await find_containers(cri, **filters)]
         if not ids:

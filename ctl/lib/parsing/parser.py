@@ -71,6 +71,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
     try:
         raw, rest = _split(root.parameters, words, options_first=True)
         context = context_of(**_values(root.parameters, raw, ()))
+        context.given_flags = [option.name for option in raw]
         while isinstance(command, Group):
             if command.default_command and not rest:
                 return command.default_command, context, _values(command.parameters, raw, ())
@@ -88,6 +89,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
             for option in root.parameters:
                 if option in raw:
                     setattr(context, option.name, _value(option, raw[option]))
+                    context.given_flags.append(option.name)
         return command, context, _values(command.parameters, raw, rest)
     except UsageError as err:
         raise _with_hint(err, command, path) from None

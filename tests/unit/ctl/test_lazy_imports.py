@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+from knarr.ctl.client.target_flags import flags_read_by
+
 RUN = """
 import sys
 from knarr.ctl.main import run
@@ -14,7 +16,7 @@ except BaseException:
     pass
 print(*sys.modules, file=sys.__stdout__)
 """
-UNREACHABLE = ("--server", "127.0.0.1:1", "--runtime-endpoint", "unix:///no/such.sock", "--state-dir", "/no/such")
+UNREACHABLE = {"--server": "127.0.0.1:1", "--runtime-endpoint": "unix:///no/such.sock", "--state-dir": "/no/such"}
 WRITE_UNUSED = (
     "click grpc asyncio yaml ssl difflib pkgutil control.api.serialization.decode control.api.serialization.encode "
     "control.api.describers ctl.client.objects.manifests ctl.lib.kustomize"
@@ -24,8 +26,9 @@ WRITE_UNUSED = (
 
 def modules_of(*args: str) -> set[str]:
     """Return the modules that are loaded after the command has failed to reach a server."""
+    flags = [f"{flag}={value}" for flag, value in UNREACHABLE.items() if flag in flags_read_by(args)]
     result = subprocess.run(
-        [sys.executable, "-c", RUN, *UNREACHABLE, *args], capture_output=True, text=True, timeout=60, check=True
+        [sys.executable, "-c", RUN, *flags, *args], capture_output=True, text=True, timeout=60, check=True
     )
     return set(result.stdout.splitlines()[-1].split())
 

@@ -240,7 +240,7 @@ def test_a_pipe_is_not_replaced_by_a_file():
 
 @pytest.mark.parametrize("flag", ["--kubeconfig", "--server"])
 def test_a_command_for_this_host_warns_about_a_cluster_flag(capsys, flag):
-    run(["env", "--docker", f"{flag}=team"])
+    run(["env", "--docker", f"{flag}=foreign"])
     assert f"{flag} has no effect" in capsys.readouterr().err
 
 
