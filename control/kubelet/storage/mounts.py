@@ -5,14 +5,17 @@ import os
 from pathlib import Path
 
 from knarr.linux import procfs
-from knarr.linux.constants import MS_BIND, MS_NODEV, MS_NOSUID, O_PATH
+from knarr.linux.constants import MS_BIND, MS_NODEV, MS_NOSUID, MS_REC, O_PATH
 from knarr.linux.mount import mount
+from knarr.linux.privileges import PRIVILEGES
 
 
 def bind(source: str, target: Path, name: str) -> None:
     """Bind-mount ``source`` on ``target``. Errors refer to the source as ``name``."""
+    # In a user namespace, the kernel refuses a bind mount that would uncover what the host's mounts hide.
+    flags = MS_BIND | MS_REC if PRIVILEGES.is_confined else MS_BIND
     try:
-        mount(source, str(target), "", MS_BIND)
+        mount(source, str(target), "", flags)
     except OSError as err:
         raise OSError(err.errno, err.strerror, name) from err
 
