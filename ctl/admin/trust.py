@@ -49,7 +49,7 @@ def trust(
 ) -> None:
     """Make your browsers and this system trust the HTTPS URLs of 'ctl dev', and of local Ingresses and Gateways.
 
-    Their certificates come from your own CA, which is limited to names that end in .localhost or .test. It outlives
+    Their certificates come from your own CA, which has name constraints for .localhost and .test. It outlives
     'ctl down --purge', so once is enough. The command prints each change. It needs certutil for Chromium and Firefox,
     and runs sudo for the system's store. Run it with sudo only if you also run 'ctl up' with sudo. It replaces a CA
     that knarr 0.3 has created.
@@ -84,7 +84,7 @@ def add_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = Fals
     is_legacy = ensure_ca(directory).is_legacy
     source = ensure_successor(directory) if is_legacy else directory
     ca = read_ca(source)
-    cli.echo(f"The CA in {directory} is limited to names that end in .localhost or .test.")
+    cli.echo(f"The CA in {directory} is for names that end in .localhost or .test. Keep its key secret.")
     superseded = superseded_entries(ca, _removable_entries(directory, kinds))
     accepted = []
     failed = {}

@@ -9,7 +9,8 @@
 The intermediate exists because clients may ignore the constraints of a root, as Java does. Both of them permit only
 the DNS names below ``DOMAINS``. A name form that a CA does not constrain is unrestricted (RFC 5280, 4.2.1.10), so they
 also exclude all IP addresses, and confine email addresses and URIs. They must not constrain any other form, such as
-directory names: Go and rustls would reject the chain.
+directory names: Go and rustls would reject the chain. So the key is still a secret: OpenSSL and Java do not apply DNS
+constraints to a wildcard in the common name, which some clients use if a certificate has no alternative names.
 
 The directory appears in one step and never changes, because browsers hold copies of the root. So every process that
 needs the CA may create it, and the first one wins.

@@ -62,7 +62,7 @@ for url in sys.argv[2:]:
 BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
 CHROMIUM = " ".join(["chromium", *(flag for flag in FLAGS if "debugging" not in flag)])
 CLIENTS = {
-    "Go": 'for url; do kubectl --server "$url" --token none get --raw /; done',
+    "Go": 'for url; do kubectl --kubeconfig /dev/null --server "$url" --token none get --raw /; done',
     "rustls": f'for url; do SSL_CERT_FILE={BUNDLE} UV_HTTP_RETRIES=0 uv pip compile --no-index "$url/in.txt"; done',
     "Java": 'java -XX:TieredStopAtLevel=1 Get "$@"',
     "Node": f'NODE_EXTRA_CA_CERTS={BUNDLE} node get.js "$@"',
