@@ -31,7 +31,7 @@ def has_tokens():
     return True
 
 
-@pytest_asyncio.fixture(loop_scope="module")
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def comparison(shared_plane):
     plane, directory, port = shared_plane, shared_plane.runtime.socket.parent, free_port()
     resolv_conf = directory / "resolv.conf"
