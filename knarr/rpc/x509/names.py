@@ -4,7 +4,7 @@ import re
 from ipaddress import ip_address
 
 from knarr.rpc.x509 import syntax
-from knarr.rpc.x509.certificate import DNS, EMAIL, IP, Certificate
+from knarr.rpc.x509.certificate import DNS, EMAIL, IP, URI, Certificate
 
 HOST_NAME = re.compile(r"(\w[\w-]*\.)*\w[\w-]*", re.ASCII)
 IPV4_MAPPED = bytes(10) + b"\xff\xff"
@@ -50,7 +50,7 @@ def check_constraints(certificate: Certificate, ca: Certificate) -> None:
 
 def _overlaps(type_: int, name: bytes, subtree: bytes) -> bool:
     """Whether the subtree contains the name, or a name that it matches as a wildcard."""
-    if type_ != IP and b"@" not in subtree:
+    if type_ in (DNS, URI) or (type_ == EMAIL and b"@" not in subtree):
         label, _, parent = _domain_of(type_, name).lower().partition(".")
         if label.startswith("*") and parent and subtree.decode().lower().partition(".")[2] == parent:
             return True
