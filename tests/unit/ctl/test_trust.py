@@ -349,3 +349,21 @@ def test_a_store_that_only_excludes_is_reported_and_replaced_later(
 def test_only_a_store_that_trusts_the_old_ca_delays_the_switch(accepted: str, failed: str, expected: bool) -> None:
     superseded = [Entry(BROWSER, "old", "1", is_complete=True), Entry(SYSTEM, "pending", "1")]
     assert may_activate(superseded, [*map(Path, accepted.split())], [*map(Path, failed.split())]) == expected
+
+
+def test_a_browser_trusts_the_ca_only_for_servers_and_loses_no_other_entry(machine: Machine) -> None:
+    machine.install(
+        "certutil",
+        f"""shift 2
+        case "$*" in
+        -L) printf 'other  C,,\\nca  C,,\\n' ;;
+        -L*) cat {machine.root}/$3/root.crt ;;
+        *) echo "$@" >> {machine.root}/changes ;;
+        esac""",
+    )
+    store = stores.BrowserStore(add_profile(machine.root / "profile"))
+    fingerprint = fingerprint_of(machine.pem)
+    store.add(machine.ca / "root.crt", fingerprint)
+    store.remove(fingerprint)
+    changes = (machine.root / "changes").read_text().splitlines()
+    assert changes == [f"-A -n {stores.name_of(fingerprint)} -t C,, -a", "-D -n ca"]
