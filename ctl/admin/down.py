@@ -397,12 +397,13 @@ def purge_state(layout: Layout) -> list[str]:
     if layout.settings in entries:
         with suppress(OSError):  # a full disk must not prevent the removal that frees it
             layout.purging.touch()
-    stop_keeper(layout)  # if this command is killed after it has removed the record, no other could find the keeper
+    # If this command is killed after it has removed the files, no other command looks for these two.
+    stop_keeper(layout)
+    release(layout.settings)
     own_paths = set(filter(owned_files.is_owned, layout.state_dir.iterdir()))
     last = (layout.purging, layout.settings, records, layout.rootless)  # so that a failed removal can be repeated
     for path in (layout.run, *own_paths.difference(last), *last):
         remove_tree(path)
-    release(layout.settings)
     if not (others := sorted(path.name for path in layout.state_dir.iterdir())):
         with suppress(OSError):  # a mount point, or a link to the directory
             layout.state_dir.rmdir()

@@ -1,19 +1,22 @@
 """When ``ctl down`` removes the state directory, and when it refuses to."""
 
+import json
+import subprocess
 from contextlib import nullcontext
 
 import pytest
 
 from knarr.ctl.admin import down
-from knarr.ctl.local.host import systemd
+from knarr.ctl.local.host import cleanup, systemd
 from knarr.ctl.local.host.rootless import namespaces
 from knarr.ctl.local.membership import controlplane
 from knarr.ctl.local.state import reservations
+from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import Leftovers, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings, write_settings
 from knarr.ctl.main import run
-from knarr.linux import procfs
+from knarr.linux import procfs, unmounting
 
 
 @pytest.fixture
@@ -68,6 +71,41 @@ def test_nothing_is_purged_while_a_volume_is_mounted(layout, monkeypatch):
     with pytest.raises(Leftovers, match="volumes/db"):
         down.purge_state(layout)
     assert volume.exists() and layout.settings.exists()
+
+
+def test_a_stop_leaves_the_disk_that_holds_the_volumes(layout, monkeypatch):
+    volume = create_cluster(layout)
+    table = [procfs.Mount(f"2 1 8:1 / {path} rw - ext4 /dev/sda1 rw") for path in (layout.volumes, volume)]
+    unmounted = []
+    monkeypatch.setattr(procfs, "mounts", lambda: table)
+    monkeypatch.setattr(unmounting, "unmount", unmounted.append)
+    cleanup.unmount_volumes(layout)
+    assert unmounted == cleanup.leftover_mounts(LocalCluster.load(layout)) == [volume]
+
+
+@pytest.fixture
+def keeper():
+    """A namespace keeper that creates no namespace."""
+    argv = namespaces.keeper_command("test", 0)
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
+        assert process.stdout.readline() == b"0\n"
+        yield process
+        process.kill()
+
+
+def test_a_keeper_exits_if_its_command_is_killed_before_it_is_recorded(keeper):
+    keeper.stdin.close()
+    assert keeper.wait(60) == 0
+
+
+def test_a_keeper_is_gone_before_its_record(layout, keeper, monkeypatch):
+    create_cluster(layout)
+    keeper.stdin.write(b"+")
+    layout.rootless.write_text(json.dumps({"pid": keeper.pid, "started_ticks": procfs.Stat(keeper.pid).started_ticks}))
+    codes = {}
+    monkeypatch.setattr(down, "remove_tree", lambda path: codes.setdefault(path, keeper.poll()))
+    down.purge_state(layout)
+    assert codes[layout.rootless] is not None
 
 
 def test_logs_without_a_cluster_are_purged_only_after_a_rootless_start(layout):
