@@ -38,6 +38,10 @@ def _has_containers(layout: Layout) -> bool:
     return layout.containers.is_dir() and any(layout.containers.iterdir())
 
 
+def _has_legacy_local_ca(layout: Layout) -> bool:
+    return (layout.local_ca / "ca.crt").exists() and not (layout.local_ca / "root.crt").exists()
+
+
 NOTES = (
     Note(
         "The store has its own CA",
@@ -189,6 +193,11 @@ NOTES = (
         "Mounted Secrets and tokens are in memory",
         _has_cluster,
         "a pod that ran during the upgrade keeps its files on disk until it is recreated or the cluster is stopped",
+    ),
+    Note(
+        "The local CA must be replaced",
+        _has_legacy_local_ca,
+        "Go rejects that of 0.3, and Java accepts it for any name: upgrade your other clusters, and run 'ctl trust'",
     ),
 )
 
