@@ -15,7 +15,7 @@ OUTSIDE = "KNARR_TEST_OUTSIDE_"
 """The prefix under which the tester's proxy variables are kept, for downloads of packages."""
 
 KEPT = re.compile(
-    r"PATH|LANG|TMPDIR|LD_LIBRARY_PATH|VIRTUAL_ENV|(PYTHON|PYTEST_|PYENV_|COVERAGE_|HYPOTHESIS_).*"
+    r"PATH|TMPDIR|LD_LIBRARY_PATH|VIRTUAL_ENV|(PYTHON|PYTEST_|PYENV_|COVERAGE_|HYPOTHESIS_).*"
     r"|KUBECTL|OCI_CONFORMANCE|REWRITE|KNARR_(CHAOS|CRICTL|CRI_SEEDS|ETCD_SEEDS|FRONT_END|GUEST|OLD|RECORD|SOAK|TEST).*"
 )
 """The variables that reach the tests: those that find programs, and the tests' own settings."""
@@ -31,12 +31,14 @@ def enter() -> None:
             os.environ[OUTSIDE + name] = value
     os.environ.update(
         HOME=str(home),
+        LANG="C.UTF-8",  # tests compare the messages of other programs
         XDG_RUNTIME_DIR=str(home),  # else podman's logins are read from /run
         CRI_CONFIG_FILE=str(home / "crictl.yaml"),  # else from /etc
         KNARR_KUBECONFIG="no",
         KNARR_STATE_DIR=str(home / "no-cluster"),  # else a command would use the machine's default cluster
     )
     time.tzset()
+    os.umask(0o022)
     (home / "crictl.yaml").touch()
     (home / ".gitconfig").write_text(f"[safe]\ndirectory = {Path(__file__).parents[2]}\n")  # its owner may not be root
 

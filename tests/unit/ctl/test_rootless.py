@@ -1,5 +1,6 @@
 """The directories, ID mappings and systemd unit of a rootless cluster."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -68,7 +69,8 @@ def test_a_users_unit_starts_and_stops_the_cluster_by_commands(monkeypatch: pyte
 
 
 def test_the_apparmor_profile_is_attached_to_the_script_that_starts_the_keeper() -> None:
-    assert f' "{keeper_command("x", 0)[0]}" flags=(unconfined) {{\n  userns,\n' in apparmor.profile_text()
+    unescaped = os.fsdecode(apparmor.profile_text().encode().decode("unicode_escape").encode("latin-1"))
+    assert f' "{keeper_command("x", 0)[0]}" flags=(unconfined) {{\n  userns,\n' in unescaped
 
 
 def test_the_apparmor_profile_escapes_patterns_in_the_path() -> None:
