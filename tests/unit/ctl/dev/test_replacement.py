@@ -1,11 +1,16 @@
 """When ``ctl dev`` replaces a Service whose update is invalid. No error here has a text."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.client import errors
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
-from knarr.ctl.dev.targets.pods.objects.replacement import needs_replacement
+from knarr.ctl.dev.targets.pods.objects.replacement import free_allocations, needs_replacement
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.networking_v1_pb2 import ServiceCIDR
 
 OWN_PORT, FOREIGN_PORT = 30001, 30002
 
@@ -22,6 +27,13 @@ def service(*node_ports, **spec):
 
 class Kubernetes:
     """Like Kubernetes' API server, it allocates node ports before it validates or finds a name."""
+
+    async def list(self, cls):
+        other = Service(metadata={"name": "other", "uid": "other"}, spec={"clusterIP": "10.96.0.1"})
+        return SimpleNamespace(items=[other if cls is Service else ServiceCIDR(spec={"cidrs": ["10.96.0.0/24"]})])
+
+    async def delete(self, *args, **options):
+        pytest.fail("a Service was deleted")
 
     async def create(self, obj, dry_run):
         assert dry_run
@@ -51,3 +63,27 @@ async def test_a_service_is_replaced_only_if_a_new_one_can_be_created(document, 
     objects = Objects(Kubernetes(), "p")
     live = from_json(service(OWN_PORT))
     assert await needs_replacement(objects, document, live, invalid(rejected_field)) is expected
+
+
+@pytest.mark.parametrize("address", ["10.96.0.1", "10.96.0.0", "10.96.0.255", "10.97.0.5"])
+async def test_a_service_is_not_replaced_for_an_unavailable_address(address):
+    document = service(OWN_PORT, clusterIP=address)
+    live = from_json(service(OWN_PORT))
+    with pytest.raises(CtlError, match=f"cluster IP {address}"):
+        await needs_replacement(Objects(Kubernetes(), "p"), document, live, invalid("spec.clusterIPs[0]"))
+
+
+@pytest.mark.parametrize(
+    "document", [service(OWN_PORT), service(FOREIGN_PORT), service(99), service(30003, clusterIP="10.96.0.1")]
+)
+async def test_a_service_keeps_its_port_if_it_could_not_be_created_again(document):
+    objects = Objects(Kubernetes(), "p")
+    live = objects.to_manifest(service(OWN_PORT), None).obj
+    rival = service(OWN_PORT) | {"metadata": {"name": "rival"}}
+    with pytest.raises((CtlError, errors.Invalid)):
+        await free_allocations(objects, [live], [document, rival])
+
+
+async def test_a_service_of_another_owner_keeps_its_port():
+    rival = service(OWN_PORT) | {"metadata": {"name": "rival"}}
+    assert not await free_allocations(Objects(Kubernetes(), "p"), [from_json(service(OWN_PORT))], [rival])

@@ -102,7 +102,7 @@ async def prepare_revision(client: Client, objects: Objects, request: Request) -
     for failed in history.failed:
         attempted |= _attempted(record_of(failed), is_upgrade)
     ordinary = [document for document in documents if not hook_events(document)]
-    await make_way(objects, ordinary, observed.deployed, attempted)
+    await make_way(objects, ordinary, observed.deployed, attempted, request.skipped)
     # helm deletes what a revision lacks, so the skipped objects are repeated in their earlier form.
     earlier = observed.deployed | attempted
     documents += [document for key, document in earlier.items() if key in request.skipped]

@@ -23,7 +23,11 @@ from knarr.ctl.client.helm.history import is_revision
 from knarr.ctl.dev.project.documents import CHART, Key, key_of
 from knarr.ctl.dev.targets.pods.objects.large_objects import apply_any_size
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
-from knarr.ctl.dev.targets.pods.objects.replacement import free_allocations, needs_replacement
+from knarr.ctl.dev.targets.pods.objects.replacement import (
+    free_allocations,
+    needs_replacement,
+    require_creatable,
+)
 from knarr.ctl.dev.targets.pods.objects.rules import (
     RESOURCE_POLICY,
     in_apply_order,
@@ -98,11 +102,12 @@ class Applier:
         for key, change in pending.items():
             if is_converted and change.live is None:
                 await self._delete_other_kind(key)
-            if key.kind == "Service" and self._objects.owns(change.live):
-                others = [other.document for other in pending.values() if other is not change]
-                await free_allocations(self._objects, change.live, others)
-        for key, change in pending.items():
-            problem = await self._try_to_apply(change.document)
+        lives = [change.live for change in pending.values()]
+        changed = [change.document for change in pending.values()]
+        deleted = await free_allocations(self._objects, lives, changed)
+        # Those come first, so that an error in another object does not leave them deleted.
+        for key in sorted(pending, key=lambda key: key not in deleted):
+            problem = await self._try_to_apply(pending[key].document)
             if problem:
                 report_progress(f"{key} is postponed until its webhook responds: {problem}")
 
@@ -172,6 +177,7 @@ class Applier:
         is_own = self._objects.owns(live)
         is_replaced = live is not None and is_recreated(live, manifest.obj, is_own)
         if is_replaced:
+            await require_creatable(self._objects, document, [live])
             await self._objects.delete(live)
         if is_replaced or (live is not None and is_deleting(live)):
             await self._objects.wait_until_gone(live, key)

@@ -1,30 +1,29 @@
 """Deletes an object that is in the way of its own new version, or of another object.
 
-An object is not replaced if that could delete data.
+An object is not replaced if that could delete data, or if its new version cannot be created.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from knarr.control.api.kinds import by_message
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.documents import Document
-from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import errors
 from knarr.ctl.dev.project.documents import Key, key_of
+from knarr.ctl.dev.targets.pods.objects import allocations
 from knarr.ctl.dev.targets.pods.objects.large_objects import last_applied, patch_between
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import (
-    allocations_of,
     is_recreated,
     key_of_object,
     rejects_immutable_field,
-    rejects_only_own_node_ports,
     require_no_data,
-    without_own_node_ports,
 )
 from knarr.ctl.projects.progress import report_progress
 from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.networking_v1_pb2 import ServiceCIDR
 
 
 async def make_way(
@@ -32,19 +31,18 @@ async def make_way(
     documents: Sequence[Document],
     deployed: Mapping[Key, Document],
     attempted: Mapping[Key, Document],
+    skipped: Collection[Key],
 ) -> None:
     """Make the changes that helm cannot make between the ``deployed`` objects and ``documents``.
 
     helm does not replace objects, frees node ports too late, and overlooks what a failed revision
-    has ``attempted``.
+    has ``attempted``. The ``skipped`` objects stay as they are.
     """
+    services = []
     for key, old in {**deployed, **attempted}.items():
-        if key.kind != "Service":
-            continue
-        live = await objects.find(old)
-        if objects.owns(live):
-            others = [document for document in documents if key_of(document) != key]
-            await free_allocations(objects, live, others)
+        if key.kind == "Service" and key not in skipped:
+            services.append(await objects.find(old))
+    await free_allocations(objects, services, documents)
     for document in documents:
         key = key_of(document)
         if key in attempted or key not in deployed:
@@ -66,7 +64,9 @@ async def _make_way_for(
     if document == last and not is_overlooked:
         return
     desired = from_json(document, unknown=[])
-    if not is_recreated(live, desired, is_own=True):
+    if is_recreated(live, desired, is_own=True):
+        await require_creatable(objects, document, [live])
+    else:
         try:
             await _try_patch(objects, document, last, live, is_overlooked)
             return
@@ -102,41 +102,72 @@ def _helm_misses(patch: Document, document: Document, live: Any) -> bool:
     return patch != patch_between({}, document, live).body
 
 
-async def free_allocations(objects: Objects, live: Any, others: Iterable[Document]) -> None:
-    """Delete a Service whose port or address another needs.
+async def free_allocations(
+    objects: Objects, lives: Iterable[Any], documents: Sequence[Document]
+) -> set[Key]:
+    """Delete the project's Services whose port or address another needs, and return their keys.
 
-    Two Services may swap them, which no order of updates allows.
+    Two Services may swap them, which no order of updates allows. Raises CtlError or ApiError before
+    the first deletion if one of them could not be created again.
     """
-    held = allocations_of(to_json(live))
-    requested: set[object] = set()
-    for other in others:
-        requested |= allocations_of(other)
-    if held & requested:
+    services = [document for document in documents if _is_service(document)]
+    desired: list[Any] = [from_json(document, unknown=[]) for document in services]
+    for service in desired:
+        allocations.require_available(service, desired)
+    own = [live for live in lives if isinstance(live, Service) and objects.owns(live)]
+    blockers = allocations.find_blockers(own, desired)
+    keys = {key_of_object(live) for live in blockers}
+    for document in services:
+        if key_of(document) in keys:
+            await require_creatable(objects, document, blockers)
+    for live in blockers:
         await objects.delete(live)
         await objects.wait_until_gone(live, key_of_object(live))
+    return keys
+
+
+async def require_creatable(objects: Objects, document: Document, leaving: Sequence[Any]) -> None:
+    """Check that a Service can be created once those that are ``leaving`` are deleted.
+
+    Other kinds pass. Raises CtlError, ApiError.
+    """
+    desired = objects.to_manifest(document, None).obj
+    if not isinstance(desired, Service):
+        return
+    freed = allocations.allocations_of(*leaving)
+    await _only_name_is_taken(objects, allocations.without_allocations(desired, freed))
+    leaving_uids = {live.metadata.uid for live in leaving}
+    existing = await objects.client.list(Service)
+    staying = [live for live in existing.items if live.metadata.uid not in leaving_uids]
+    allocations.require_available(desired, staying)
+    cidrs = []
+    with suppress(errors.NotFound):  # before Kubernetes 1.33, whose dry run checks the range
+        ranges = await objects.client.list(ServiceCIDR)
+        cidrs = [cidr for item in ranges.items for cidr in item.spec.cidrs]
+    allocations.require_in_range(desired, cidrs)
+
+
+def _is_service(document: Document) -> bool:
+    return (document["apiVersion"], document["kind"]) == ("v1", "Service")
 
 
 async def needs_replacement(
     objects: Objects, document: Document, live: Any, update_error: errors.Invalid
 ) -> bool:
-    """Whether a document that is invalid as an update of ``live`` is valid for a new object."""
+    """Whether a document that is invalid as an update of ``live`` is valid for a new object.
+
+    Raises CtlError if a Service requests an address or a port that it cannot get.
+    """
     desired = objects.to_manifest(document, None).obj
+    # In Kubernetes' API server, a Service conflicts with its own node ports in this dry run.
+    may_conflict = isinstance(live, Service) and rejects_immutable_field(update_error)
     try:
-        return await _only_name_is_taken(objects, desired)
-    except errors.Invalid as err:
-        create_error = err
-    # In Kubernetes' API server, a Service conflicts with its own node ports before the rest of it
-    # is validated. So the dry run is repeated without them.
-    if not isinstance(live, Service) or not isinstance(desired, Service):
-        return False
-    if not rejects_immutable_field(update_error):
-        return False
-    if not rejects_only_own_node_ports(create_error, live, desired):
-        return False
-    try:
-        return await _only_name_is_taken(objects, without_own_node_ports(live, desired))
+        if not may_conflict and not await _only_name_is_taken(objects, desired):
+            return False
+        await require_creatable(objects, document, [live])
     except errors.Invalid:
         return False
+    return True
 
 
 async def _only_name_is_taken(objects: Objects, obj: Any) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from knarr.control.api.kinds import by_message
-from knarr.control.api.meta import ApiObject, copy_of
+from knarr.control.api.meta import ApiObject
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import errors
@@ -108,17 +108,6 @@ def _is_headless(obj: object) -> bool:
     return isinstance(obj, Service) and obj.spec.clusterIP == "None"
 
 
-def allocations_of(document: Document) -> set[object]:
-    """The node ports and the cluster IP of a Service."""
-    if document.get("kind", "Service") != "Service":
-        return set()
-    spec = document.get("spec") or {}
-    allocations = {spec.get("clusterIP")}
-    for port in spec.get("ports") or ():
-        allocations.add(port.get("nodePort"))
-    return allocations - {None, 0, "", "None"}
-
-
 def _revision(obj: Any) -> str:
     template = obj if by_message(obj).kind == "Pod" else obj.spec.template
     return str(template.metadata.annotations.get(REVISION, ""))
@@ -135,33 +124,3 @@ def is_recreated(live: Any, desired: Any, is_own: bool) -> bool:
 def rejects_immutable_field(err: errors.Invalid) -> bool:
     """Whether the update of a Service was rejected for a field that cannot change."""
     return any(cause.field in IMMUTABLE_SERVICE_FIELDS for cause in err.details.causes)
-
-
-def rejects_only_own_node_ports(err: errors.Invalid, live: Service, desired: Service) -> bool:
-    """Whether the creation of ``desired`` was rejected only for node ports that ``live`` holds."""
-    held = _node_ports_of(live)
-    own_fields = set()
-    for index, port in enumerate(desired.spec.ports):
-        if port.nodePort in held:
-            own_fields.add(f"spec.ports[{index}].nodePort")
-    rejected_fields = {cause.field for cause in err.details.causes}
-    reasons = {cause.reason for cause in err.details.causes}
-    return reasons == {"FieldValueInvalid"} and rejected_fields <= own_fields
-
-
-def without_own_node_ports(live: Service, desired: Service) -> Service:
-    """A copy of ``desired`` that requests none of the node ports that ``live`` holds."""
-    held = _node_ports_of(live)
-    result = copy_of(desired)
-    for port in result.spec.ports:
-        if port.nodePort in held:
-            port.ClearField("nodePort")
-    if result.spec.healthCheckNodePort in held:
-        result.spec.ClearField("healthCheckNodePort")
-    return result
-
-
-def _node_ports_of(service: Service) -> set[int]:
-    ports = {port.nodePort for port in service.spec.ports}
-    ports.add(service.spec.healthCheckNodePort)
-    return ports - {0}
