@@ -23,6 +23,7 @@ from knarr.control.apiserver.auth.revocation import require_not_revoked
 from knarr.control.apiserver.background import token_secrets
 from knarr.control.apiserver.identity import LOCAL, User, user_of
 from knarr.control.apiserver.objects import account_tokens
+from knarr.control.apiserver.rest.gateway import Gateway
 from knarr.control.apiserver.store.storage import key_of
 from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest, TokenReview
 
@@ -223,3 +224,11 @@ async def test_other_types_of_secrets_are_not_deleted_with_an_account():
     await until_async(lambda: secrets.get("/registry/secrets/a/token") is None, "the deletion of the token")
     await cancel_and_wait(running)
     assert len(secrets) == 1
+
+
+async def test_a_client_that_has_disconnected_is_not_the_local_administrator():
+    gateway = SimpleNamespace(_authenticate=None)
+    without_tls = SimpleNamespace(transport=asyncio.Transport())
+    assert await Gateway._caller(gateway, without_tls) == LOCAL
+    with pytest.raises(errors.Unauthorized):
+        await Gateway._caller(gateway, SimpleNamespace(transport=None))
