@@ -30,9 +30,9 @@ POSIX = {
         SEEK_SET ST_RDONLY WCONTINUED WEXITED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG WUNTRACED _exit access chdir
         chmod chown close dup dup2 execve execvpe fchdir fchmod fchown fdatasync fork fstat fstatvfs fsync ftruncate
         getcwd getegid geteuid getgid getgroups getpgid getpgrp getpid getppid getpriority getsid getuid isatty kill
-        killpg lchown link lseek lstat mkdir mknod open pipe pipe2 posix_fallocate posix_spawn pread pwrite read readlink
-        rename rmdir sched_getparam sched_getscheduler setegid seteuid setresgid setresuid setsid stat statvfs strerror
-        symlink sync sysconf tcgetpgrp truncate umask uname unlink utime wait waitid waitpid write""",
+        killpg lchown link lseek lstat mkdir mknod open pipe pipe2 posix_fallocate posix_spawn pread pwrite read
+        readlink rename rmdir sched_getparam sched_getscheduler setegid seteuid setresgid setresuid setsid stat statvfs
+        strerror symlink sync sysconf tcgetpgrp truncate umask uname unlink utime wait waitid waitpid write""",
     "resource": "RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY RUSAGE_SELF getrlimit getrusage setrlimit",
     "select": "POLLHUP POLLIN poll select",
     "signal": """
