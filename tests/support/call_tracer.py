@@ -31,9 +31,13 @@ def main(list_file: Path, arguments: list[str]) -> int:
         elif not uncalled:
             sys.settrace(None)
 
+    class Plugin:
+        def pytest_runtest_setup(self) -> None:
+            sys.settrace(trace)  # a RecursionError in an earlier test has removed it
+
     threading.settrace(trace)
     sys.settrace(trace)
-    status = pytest.main(arguments)
+    status = pytest.main(arguments, plugins=[Plugin()])
     sys.settrace(None)
     list_file.write_text(json.dumps(sorted(uncalled)))
     return status
