@@ -18,8 +18,8 @@ TIMEOUT_S = 30.0
 """The default of ``--request-timeout``."""
 DETAILS = "grpc-status-details-bin"
 """The trailer that is present in all errors from a server, but not in connection errors."""
-GLOBAL_FLAGS = ("config", "state_dir", "namespace", "command_path")
-"""The attributes of the context that the fast path implements: three global flags, and the name of the command."""
+GLOBAL_FLAGS = ("config", "state_dir", "namespace", "command_path", "given_flags")
+"""The attributes of the context that the fast path implements: three global flags, and what the parser records."""
 
 
 class Server:
