@@ -42,7 +42,8 @@ print("ready", flush=True)
 while not Path(end).exists():
     began = time.monotonic()
     try:
-        with socket.create_connection((host, 80), 10) as connection:
+        # A connection waits while the proxy restarts, and the kernel repeats its SYN at ever longer intervals.
+        with socket.create_connection((host, 80), 40) as connection:
             connection.sendall(b"GET / HTTP/1.0\\r\\n\\r\\n")
             response = b""
             while chunk := connection.recv(4096):

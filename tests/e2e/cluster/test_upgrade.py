@@ -1,5 +1,5 @@
 """Three control planes and a node of an older version are upgraded in turn, while objects are written and a service is
-used. ``KNARR_OLD`` names the older commit; the default is the last release."""
+used. ``KNARR_OLD`` names other commits to upgrade from."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -15,12 +15,13 @@ from support.web_pods import start_web
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.long, pytest.mark.timeout(1800)]
 
 Ctl = Callable[..., str]
+COMMITS = os.environ.get("KNARR_OLD", "").split() or [releases.WITH_ENGINE, releases.WITH_KIND]
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> Ctl:
+@pytest.fixture(scope="module", params=COMMITS)
+def old(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Ctl:
     """Runs the older version's ``ctl`` on a machine, and returns its output."""
-    tree = releases.unpack(os.environ.get("KNARR_OLD", releases.WITH_ENGINE), tmp_path_factory.mktemp("old"))
+    tree = releases.unpack(request.param, tmp_path_factory.mktemp("old"))
     return lambda machine, *args: machine.run("env", f"PYTHONPATH={tree}", "ctl", *args).stdout
 
 
