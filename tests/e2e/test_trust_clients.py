@@ -20,7 +20,7 @@ from cryptography import x509
 from e2e.test_dev import Host
 from support.browser import FLAGS
 from support.local_ca import forge
-from support.releases import unpack
+from support.releases import WITH_KIND, unpack
 
 from knarr.network.local_ca import ensure_ca
 from knarr.proxy.ingress.certificates import _load
@@ -32,7 +32,6 @@ pytestmark = [
     pytest.mark.needs("certutil", "chromium", "curl", "javac", "node", "update-ca-certificates"),
 ]
 
-WITH_LEGACY_CA = "c2e0cbe7"
 LOCAL = "web.shop.localhost"
 PRIVATE_MOUNTS = """
 cd {0}; mkdir layers; mount -t tmpfs layers layers; cd layers
@@ -165,7 +164,7 @@ def test_clients_accept_only_local_names_and_only_until_the_undo(desktop: Deskto
 
 def test_the_ca_of_0_3_works_until_trust_replaces_it_in_every_store(desktop: Desktop, tmp_path: Path) -> None:
     one_per_store = ("curl", "Java", "Chromium")
-    desktop.sh(f"PYTHONPATH={unpack(WITH_LEGACY_CA, tmp_path)} python -m knarr.ctl trust")
+    desktop.sh(f"PYTHONPATH={unpack(WITH_KIND, tmp_path)} python -m knarr.ctl trust")
     desktop.serve_forged("old key", x509.DNSName("shop.test"))
     assert "is from knarr 0.3" in desktop.sh("ctl doctor", check=False)
     desktop.expect({"issued", "old key"}, one_per_store)
@@ -177,7 +176,7 @@ def test_the_ca_of_0_3_works_until_trust_replaces_it_in_every_store(desktop: Des
 @pytest.mark.long
 @pytest.mark.parametrize("command", ["ctl trust", "ctl trust --undo"])
 def test_what_the_undo_of_0_3_has_left_in_java_is_removed(desktop: Desktop, tmp_path: Path, command: str) -> None:
-    old_ctl = f"PYTHONPATH={unpack(WITH_LEGACY_CA, tmp_path)} python -m knarr.ctl"
+    old_ctl = f"PYTHONPATH={unpack(WITH_KIND, tmp_path)} python -m knarr.ctl"
     desktop.sh(f"{old_ctl} trust && {old_ctl} trust --undo")
     desktop.serve_forged("old key", x509.DNSName("shop.example"))
     assert "old key" in desktop.accepted_by("Java")

@@ -17,6 +17,7 @@ from knarr.control.api.formats.quantity import resource_value
 from knarr.control.api.kind import Kind, load
 from knarr.control.api.networking.ingress import CLASS
 from knarr.control.api.networking.ingress_annotations import AccessError, ignored_annotations, restrictions
+from knarr.control.api.security import revocations
 from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
@@ -203,6 +204,16 @@ def storage_class_warnings(storage_class: StorageClass, is_new: bool) -> Iterato
         for number, expression in enumerate(term.matchLabelExpressions):
             if advice := podwarnings.DEPRECATED_LABELS.get(expression.key):
                 yield f"allowedTopologies[{index}].matchLabelExpressions[{number}].key: {advice}"
+
+
+def config_map_warnings(config_map: core.ConfigMap, is_new: bool) -> Iterator[str]:
+    """The warning about knarr's revocation list, whose writer is usually the only user that it does not lock out."""
+    if (config_map.metadata.namespace, config_map.metadata.name) != (revocations.NAMESPACE, revocations.NAME):
+        return
+    try:
+        revocations.parse(config_map.data.get(revocations.KEY, ""))
+    except revocations.MalformedList as err:
+        yield f"the certificates of nodes and users are now rejected, because {err}"
 
 
 def secret_warnings(secret: core.Secret, is_new: bool) -> Iterator[str]:

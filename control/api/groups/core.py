@@ -136,6 +136,7 @@ KINDS = (
         short_names="cm",
         namespaced=True,
         validation="knarr.control.api.validation.configuration:validate_config_map",
+        warnings="knarr.control.api.admission.warnings:config_map_warnings",
         update_validation="knarr.control.api.validation.configuration:validate_immutable_update",
         columns="NAME|DATA|AGE",
         cells="knarr.control.api.printers.core:config_map_cells",

@@ -16,10 +16,11 @@ from support.watch_caches import NODE, feed_of, granting, make, put, remove
 
 from knarr.concurrency.tasks import cancel_and_wait
 from knarr.control.api import errors, meta
+from knarr.control.api.admission.warnings import warnings_of
 from knarr.control.api.security import jointokens
 from knarr.control.api.security.nodecertificates import generate_key
 from knarr.control.apiserver.auth.issuer import Issuer
-from knarr.control.apiserver.auth.revocation import require_not_revoked
+from knarr.control.apiserver.auth.revocation import CONFIG_MAPS, require_not_revoked
 from knarr.control.apiserver.background import token_secrets
 from knarr.control.apiserver.identity import LOCAL, User, user_of
 from knarr.control.apiserver.objects import account_tokens
@@ -106,6 +107,22 @@ def test_a_malformed_revocation_list_admits_only_the_certificates_of_administrat
     with pytest.raises(errors.Unauthorized, match="ctl edit configmap knarr-revoked"):
         Context().run(require_not_revoked, User("ann", valid_from_s=0), feed_of(revocations))
     assert Context().run(require_not_revoked, User("ann", ("system:masters",), valid_from_s=0), feed_of(revocations))
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "is_warned"),
+    [
+        ("kube-system/knarr-revoked", '{"ann": 1,}', True),
+        ("kube-system/knarr-revoked", '{"ann": 1}', False),
+        ("kube-system/other", "{", False),
+        ("default/knarr-revoked", "{", False),
+    ],
+)
+def test_the_writer_of_a_malformed_revocation_list_is_warned(name, text, is_warned):
+    edited = make("configmaps", name)
+    edited.data["users.json"] = text
+    for old in (None, make("configmaps", name)):
+        assert ("ctl edit configmap" in "".join(warnings_of(CONFIG_MAPS, edited, old))) == is_warned
 
 
 @pytest.mark.parametrize("is_recreated", [False, True])
