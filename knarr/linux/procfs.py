@@ -145,11 +145,13 @@ class Mount:
 
     def __init__(self, line: str) -> None:
         before, _, after = line.partition(" - ")
-        number, _, _, _, target, options, *propagation = before.split(" ")
+        number, parent, _, root, target, options, *propagation = before.split(" ")
         self.filesystem, source, filesystem_options = after.split(" ", 2)
         self.id, self.target, self.source = int(number), _unescape(target), _unescape(source)
         self.options = f"{options},{filesystem_options}".split(",")
-        self.is_shared = any(field.startswith("shared:") for field in propagation)
+        self.parent_id, self.root = int(parent), _unescape(root)
+        self.peer_group = next((field for field in propagation if field.startswith("shared:")), "")
+        self.is_shared = bool(self.peer_group)
 
     def option(self, key: str) -> str:
         """The value of an option; empty without it."""

@@ -3,7 +3,7 @@
 Under systemd all mounts are shared, so a bind mount is a *peer* of its source. The kernel repeats the unmount of a
 mount on all peers of its parent: unmounting ``pts`` in a bind mount of ``/dev`` also unmounts the host's ``/dev/pts``.
 Therefore a tree is first made private, and then unmounted as a whole. Only the unmount of its top propagates, to the
-copies that its mount had caused.
+copies that its mount had caused. The kernel spares a copy that has mounts below it, so that gets the same treatment.
 """
 
 import errno
@@ -40,22 +40,51 @@ def unmount(target: Path) -> None:
     if len(stacked) > 1 and any(entry.is_shared for entry in stacked):
         _replace_mount_point(target)
     _unmount_all(target, is_tree)
+    if is_tree:
+        for copy in _copies_of(path, table):
+            _unmount_copy(copy)
+
+
+def _copies_of(path: str, table: list[procfs.Mount]) -> list[procfs.Mount]:
+    """The mounts on the same directory in the peers of the mount that contains ``path``. Pure.
+
+    They exist if the state directory is itself a bind mount, and would prevent the removal of the mount point.
+    """
+    shared = {entry.id: entry for entry in table if entry.is_shared}
+    places = {}
+    for entry in table:
+        parent = shared.get(entry.parent_id)
+        if parent and parent.target != entry.target:
+            places[entry] = parent.peer_group, Path(parent.root, os.path.relpath(entry.target, parent.target))
+    own_places = {place for entry, place in places.items() if entry.target == path}
+    return [entry for entry, place in places.items() if place in own_places and entry.target != path]
+
+
+def _unmount_copy(copy: procfs.Mount) -> None:
+    with suppress(FileNotFoundError), _open_top(Path(copy.target)) as top:
+        if procfs.mount_id(top) == copy.id:  # otherwise it is gone, or covered
+            _make_private(top)
+            umount2(copy.target, MNT_DETACH | UMOUNT_NOFOLLOW)
 
 
 def _unmount_all(target: Path, is_tree: bool) -> None:
     try:
         while True:
             if is_tree:
-                _make_private(target)
+                with _open_top(target) as top:
+                    _make_private(top)
             umount2(str(target), MNT_DETACH | UMOUNT_NOFOLLOW)
     except OSError as err:
         if err.errno not in (errno.EINVAL, errno.ENOENT):  # these mean that no mount is left
             raise
 
 
-def _make_private(target: Path) -> None:
-    with Held(os.open(target, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)) as top:
-        mount("", f"/proc/self/fd/{top}", "", MS_REC | MS_PRIVATE)
+def _open_top(target: Path) -> Held:
+    return Held(os.open(target, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC))
+
+
+def _make_private(top: int) -> None:
+    mount("", f"/proc/self/fd/{top}", "", MS_REC | MS_PRIVATE)
 
 
 def _replace_mount_point(target: Path) -> None:

@@ -14,6 +14,7 @@ from support.good_guest.host import Host
 from support.waiting import until
 
 INTERRUPT = shlex.quote(str(Path(__file__).parents[1] / "interrupt.py"))
+USER_RESERVATIONS = ".local/share/knarr/run-networks"
 
 
 class History:
@@ -131,7 +132,7 @@ class History:
         """Whether docs/reference/host.md says that this stays."""
         if fact.startswith(f"file {self.host.home}/.kube/config "):
             return True
-        is_reservation = fact.startswith("file /run/knarr-networks/")
+        is_reservation = fact.startswith(("file /run/knarr-networks/", f"file {self.host.home}/{USER_RESERVATIONS}/"))
         return keeps_state and fact.startswith("file ") and (self.is_state(fact) or is_reservation)
 
     def check_all(self, keeps_state=False):

@@ -49,6 +49,20 @@ def test_the_disks_of_the_source_stay(tmp_path, disks):
     with_bind_mount(tmp_path, check)
 
 
+def test_a_tree_leaves_no_copy_where_its_directory_has_a_second_path(tmp_path):
+    def check(source, peer):
+        for name in ("data", "data/disk", "source/other"):
+            mount_disk(tmp_path / name)
+        before = mounts_below(tmp_path)
+        (peer / "volume").mkdir()
+        mount(str(tmp_path / "data"), str(peer / "volume"), "", linux.MS_BIND | linux.MS_REC)
+        assert source / "volume/disk" in mounts_below(source)
+        unmount(peer / "volume")
+        assert mounts_below(tmp_path) == before
+
+    with_bind_mount(tmp_path, check)
+
+
 def test_a_link_is_not_followed_and_no_mount_is_no_error(tmp_path):
     def check(source, peer):
         (tmp_path / "link").symlink_to(peer)
