@@ -39,12 +39,10 @@ def _prepare(name: str, packages: Sequence[str]) -> Parts:
 def _install(tree: Path, below: Path, packages: Sequence[str]) -> None:
     tree.mkdir(parents=True)
     log = tree.parent / "install.log"
-    with log.open("wb") as output:
-        installer = subprocess.Popen(
-            ["sh", HERE / "install.sh", tree.parent / "layer", *packages], stdout=subprocess.PIPE, stderr=output
-        )
+    command = ["sh", HERE / "install.sh", tree.parent / "layer", *packages]
+    with log.open("wb") as output, subprocess.Popen(command, stdout=subprocess.PIPE, stderr=output) as installer:
         unpacked = subprocess.run(["tar", "-C", tree, "-xf", "-"], stdin=installer.stdout, stderr=output, check=False)
-    if installer.wait() or unpacked.returncode:
+    if installer.returncode or unpacked.returncode:
         raise NoGuest(f"the packages cannot be installed:\n{log.read_text(errors='replace')[-2000:]}")
     (tree.parent / "layer").rmdir()
     # The kernel's modules and what loads them, as in the other guest.
