@@ -26,7 +26,8 @@ from run import PROJECT, Results, compile_packages, summarize
 from support import scheduling, stopping
 
 SAMPLES = {
-    r"tests/e2e/test_interruptions.py::test_every_step.*": 4,
+    r"tests/e2e/test_interruptions.py::test_every_step.*": 10,
+    r"tests/e2e/test_good_guest.py::.*": 6,
     r"tests/e2e/test_dev_convergence.py::test_whenever.*": 3,
     r"tests/guest/\w+.py": 1,
     r"tests/long/.*\[guest-.*": 1,

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import os
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -128,6 +129,16 @@ def sh(request: pytest.FixtureRequest) -> Iterator[Shell]:
         shell("test ! -e state-lab || ctl lab down")
 
 
+@pytest.fixture
+def steps(request: pytest.FixtureRequest, signal: str) -> Iterator[int]:
+    """The steps to interrupt. In a short run, SIGTERM and SIGKILL with and without root each take a quarter."""
+    if not os.environ.get("KNARR_TEST_SHORT"):
+        return itertools.count()
+    variant = 2 * (signal == "SIGKILL") + (request.node.callspec.params["sh"] == "root")
+    seed = int(os.environ.get("KNARR_TEST_CAMPAIGN_SEED", "0"))
+    return itertools.count((variant + seed) % 4, 4)
+
+
 def interrupt(sh: Shell, signal: str, step: int, words: str, where: str = "") -> dict[str, object]:
     return json.loads(sh(f"{where} python {INTERRUPT} {signal} {step} {words}"))
 
@@ -167,19 +178,19 @@ def interrupt_steps(sh: Shell, scenario: Scenario, signal: str, steps: Iterable[
     [*(("root", name) for name in SCENARIOS), *(("user", name) for name in SCENARIOS if name not in NEEDS_LAB)],
     indirect=["sh"],
 )
-def test_every_step_can_be_interrupted(sh: Shell, name: str, signal: str) -> None:
+def test_every_step_can_be_interrupted(sh: Shell, name: str, signal: str, steps: Iterator[int]) -> None:
     is_one_run = signal == "SIGHUP" and SCENARIOS[name].outlives_terminal
-    interrupt_steps(sh, SCENARIOS[name], signal, [0] if is_one_run else itertools.count())
+    interrupt_steps(sh, SCENARIOS[name], signal, [0] if is_one_run else steps)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("signal", ["SIGHUP", "SIGTERM", "SIGKILL"])
 @pytest.mark.parametrize("verb", ["up", "down"])
 @pytest.mark.parametrize("sh", ["root", "user"], indirect=True)
-def test_every_step_of_a_lab_can_be_interrupted(sh: Shell, verb: str, signal: str) -> None:
+def test_every_step_of_a_lab_can_be_interrupted(sh: Shell, verb: str, signal: str, steps: Iterator[int]) -> None:
     up = "lab up --machines 1 --control-planes 0"
     count_machines = 'grep -lsa "machine.a.$HOME/state-la[b]/a" /proc/[0-9]*/cmdline | wc -l'
-    for step in itertools.count():
+    for step in [0] if signal == "SIGHUP" else steps:
         sh("true" if verb == "up" else f"ctl {up}")
         result = interrupt(sh, signal, step, up if verb == "up" else "lab down")
         listed = sh("ctl lab list 2>&1 || true")
@@ -191,7 +202,7 @@ def test_every_step_of_a_lab_can_be_interrupted(sh: Shell, verb: str, signal: st
             assert sh(count_machines) == "2\n", "unshare and the init process"
         sh("ctl lab down; test ! -e state-lab")
         assert sh(count_machines) == "0\n"
-        if signal == "SIGHUP" or not result["step"]:
+        if not result["step"]:
             return
 
 
