@@ -16,7 +16,7 @@ from knarr.ctl.local.state.settings import read_settings
 DOCKER_OVERRIDES = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER")
 """With these, Docker's clients would expect TLS or use another daemon."""
 OTHER_OVERRIDES = ("HELM_KUBE", "KUBERNETES_MASTER", "ETCDCTL_DISCOVERY_SRV")
-"""Prefixes of rarer variables that select another cluster or user. They are cleared only if they are set."""
+"""Prefixes of the variables that select another cluster or user."""
 TESTCONTAINERS = {"TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1", "TESTCONTAINERS_CONNECTION_MODE": "docker_host"}
 """In a container, Testcontainers would connect to the bridge's gateway, which without root is in another network."""
 
@@ -40,15 +40,15 @@ def env(
     variables = {"DOCKER_HOST": f"unix://{context.layout.engine_socket}"}
     if rootless_user():
         variables |= TESTCONTAINERS
-    cleared = [*DOCKER_OVERRIDES]
+    cleared = [name for name in DOCKER_OVERRIDES if name in os.environ]
     if not docker:
         variables = _cluster_variables(context.layout) | variables
         cleared += sorted(name for name in os.environ if name.startswith(OTHER_OVERRIDES) and name.isidentifier())
     for name, value in variables.items():
         cli.echo(f"export {name}={shlex.quote(value)}")
-    # Clients treat an empty variable as unset. fish has no 'unset', and scripts expect an assignment on every line.
+    # An empty value would not do: Ansible rejects it in DOCKER_TLS. fish has 'set -e' in place of 'unset'.
     for name in cleared:
-        cli.echo(f"export {name}=")
+        cli.echo(f"command -v unset >/dev/null && unset {name} || set -e {name}")
 
 
 def _cluster_variables(layout: Layout) -> dict[str, str]:

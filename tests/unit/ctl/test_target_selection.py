@@ -6,6 +6,7 @@ Which lists in $KUBECONFIG are usable is as in kubectl 1.32.
 import argparse
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -256,11 +257,21 @@ def test_a_plugin_without_the_clusters_config_causes_a_warning(tmp_path):
     assert "the plugin uses kubectl's current context" in result.stderr
 
 
-@pytest.mark.parametrize("shell", ["sh", "bash"])
-def test_env_for_a_profile_replaces_dockers_variables_and_keeps_kubectls(state, capsys, shell):
-    run(["env", "--docker", f"--state-dir={state}/it's new"])
+@pytest.mark.parametrize("shell", ["sh", "bash", pytest.param("fish", marks=pytest.mark.needs("fish"))])
+@pytest.mark.parametrize("value", ["1", ""])
+def test_env_for_a_profile_replaces_dockers_variables_and_keeps_kubectls(state, capsys, monkeypatch, shell, value):
     stale = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER", "DOCKER_HOST")
-    script = f'{capsys.readouterr().out}echo "${"$".join(stale)} $KUBECONFIG"'
-    environment = {**os.environ, **dict.fromkeys(stale, "1"), "KUBECONFIG": "mine"}
-    output = subprocess.check_output([shell, "-c", script], env=environment, text=True)
-    assert output == f"unix://{state}/it's new/run/docker.sock mine\n"
+    for name in stale:
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("KUBECONFIG", "mine")
+    run(["env", "--docker", f"--state-dir={state}/it's new"])
+    result = subprocess.run([shell, "-c", f"{capsys.readouterr().out}env"], capture_output=True, text=True)
+    variables = dict(line.partition("=")[::2] for line in result.stdout.splitlines())
+    remaining = {name: variables[name] for name in (*stale, "KUBECONFIG") if name in variables}
+    assert remaining == {"DOCKER_HOST": f"unix://{state}/it's new/run/docker.sock", "KUBECONFIG": "mine"}
+    assert result.stderr == ""
+
+
+def test_env_prints_only_assignments_and_no_empty_variable_of_docker(state, capsys):
+    run(["env", "--docker", f"--state-dir={state}"])
+    assert all(re.fullmatch(r"export \w+=\S+", line) for line in capsys.readouterr().out.splitlines())
