@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import time
+from contextlib import suppress
 
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.linux.container_pids import signal_all
@@ -20,6 +21,7 @@ from knarr.cri_runtime.shim.spawn import (
     InitProcess,
     fork,
     kill,
+    open_slave,
     open_terminal,
     read_spec,
     set_size,
@@ -55,7 +57,7 @@ class Container:
         """Whether another first process follows this one, so that its exit is not the container's."""
         self.directory = directory
         self.status: Message = {"state": "starting"}
-        self.pid = self.pidfd = self.stdin = self.terminal = -1
+        self.pid = self.pidfd = self.stdin = self.terminal = self._slave = -1
         self._loop = loop
         self._outputs: dict[str, Output] = {}
         self._early: list[tuple[str, int]] = []
@@ -120,6 +122,8 @@ class Container:
         set_size(self.terminal, size)
         ends = tuple(process.ends)
         if self.terminal >= 0:
+            # The output would end once no process has the terminal open, but systemd opens it for each message.
+            self._slave = open_slave(self.terminal)
             ends = (-1, os.dup(self.terminal), -1)
         process.proceed()
         self._watch(process.socket, ends, on_started, on_exited)
@@ -187,7 +191,8 @@ class Container:
             write(f"{cgroup['directory']}/cgroup.freeze", "0")
         elif not cgroup["tasks"]:  # without cgroups, a pause stops the processes
             signal_all(self.spec["container"], signal.SIGCONT)
-        _thaw_v1(cgroup)
+        if freezer := _v1_freezer(cgroup):
+            write(f"{freezer}/freezer.state", "THAWED")
 
     def attach_early(self, outputs: list[tuple[str, int]]) -> None:
         """Copy output from its first byte on; the container waits for slow readers. Call it before :meth:`start`."""
@@ -290,10 +295,10 @@ class Container:
         self._attach_early()  # closes those that were never attached
         if self._log:
             self._log.close()
-        for fd in (self.stdin, self.terminal, self.pidfd):
+        for fd in (self.stdin, self.terminal, self._slave, self.pidfd):
             if fd >= 0:
                 os.close(fd)
-        self.stdin = self.terminal = self.pidfd = -1
+        self.stdin = self.terminal = self._slave = self.pidfd = -1
         self._run_hooks("poststop", -1)
 
     def record_exit(self, exit_code: int) -> None:
@@ -342,8 +347,15 @@ def _kill_all(cgroup: "Cgroup", is_reused: bool = False) -> None:
     if not is_reused and cgroup["directory"] and os.path.exists(cgroup["directory"] + "/cgroup.kill"):
         with open(cgroup["directory"] + "/cgroup.kill", "w") as file:
             file.write("1")
-        return
-    top = os.path.dirname(cgroup["tasks"][0]) if cgroup["tasks"] else cgroup["directory"]
+    else:
+        _kill_each(os.path.dirname(cgroup["tasks"][0]) if cgroup["tasks"] else cgroup["directory"])
+    # A process that v1 has frozen dies only when it is thawed, and a container may freeze cgroups below its own.
+    for directory, _, _ in os.walk(_v1_freezer(cgroup)):
+        with suppress(OSError):  # the cgroup is gone
+            write(f"{directory}/freezer.state", "THAWED")
+
+
+def _kill_each(top: str) -> None:
     for directory, _, _ in os.walk(top):
         try:
             with open(f"{directory}/cgroup.procs") as file:
@@ -354,12 +366,9 @@ def _kill_all(cgroup: "Cgroup", is_reused: bool = False) -> None:
             continue
         for pid in pids:
             kill(int(pid))
-    _thaw_v1(cgroup)  # a frozen process dies only when it is thawed
 
 
-def _thaw_v1(cgroup: "Cgroup") -> None:
-    for tasks in cgroup["tasks"]:
-        state = tasks[: -len("tasks")] + "freezer.state"
-        if os.path.exists(state):
-            with open(state, "w") as file:
-                file.write("THAWED")
+def _v1_freezer(cgroup: "Cgroup") -> str:
+    """The cgroup's directory in the freezer hierarchy of v1; empty if it has none."""
+    directories = map(os.path.dirname, cgroup["tasks"])
+    return next((directory for directory in directories if os.path.exists(f"{directory}/freezer.state")), "")

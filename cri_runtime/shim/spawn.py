@@ -314,7 +314,12 @@ def open_terminal(multiplexer: int) -> tuple[int, int]:
     master = os.open(f"/proc/self/fd/{multiplexer}", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
     try:
         fcntl.ioctl(master, TIOCSPTLCK, b"\0\0\0\0")
-        return master, fcntl.ioctl(master, TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+        return master, open_slave(master)
     except OSError:
         os.close(master)
         raise
+
+
+def open_slave(master: int) -> int:
+    """Open the other side of a terminal. Raises OSError."""
+    return fcntl.ioctl(master, TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)

@@ -114,6 +114,15 @@ def test_a_plain_connection_gets_the_log_first(node: Any, client: docker.DockerC
     assert body == b"\1\0\0\0\0\0\0\4old\n"
 
 
+def test_the_console_is_logged_after_all_processes_have_closed_it(client: docker.DockerClient) -> None:
+    script = "echo first; exec </dev/null >/dev/null 2>&1; touch /closed; until [ -e /go ]; do sleep 0.05; done"
+    container = run(client, f"{script}; echo second >/dev/console", tty=True)
+    until(lambda: container.exec_run("test -e /closed").exit_code == 0)
+    container.exec_run("touch /go")
+    container.wait()
+    assert container.logs() == b"first\r\nsecond\r\n"
+
+
 def test_a_terminal_is_resized_and_detached_by_the_detach_keys(client: docker.DockerClient) -> None:
     container = run(client, "while read x; do stty size; done", tty=True, stdin_open=True)
     connection = attach(container, stdin=1, detachKeys="ctrl-a,x")
