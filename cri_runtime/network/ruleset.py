@@ -51,7 +51,7 @@ this chain in place of ``shield``::
                            ct state established,related accept
                            ct status dnat accept                             # published ports
                            oifname B iifname != B drop                       # without ICC: oifname B drop
-                           iifname B ip daddr C drop }
+                           iifname B oifname != B ip daddr C drop }
 
 A node with a :class:`HostNetwork` has the address ``N``, and its bridge has ``G``. Its host ports are not ports of the
 host, so it has this chain in place of ``hostports``. Its link gets the same marks as the bridge::
@@ -292,7 +292,8 @@ def _isolate(table: str, bridge: str, cluster: Sequence[IPv4Network], user: User
         [*nft.match_established(), accept],
         [*nft.match_dnatted(), accept],
         [*(entering if user.has_icc else to_bridge), drop],
-        *([*from_bridge, *nft.match_ipv4(), *_network("destination", net), drop] for net in cluster),
+        # Frames within the bridge pass: the pods of a nested cluster may have addresses in the same ranges.
+        *([*leaving, *nft.match_ipv4(), *_network("destination", net), drop] for net in cluster),
     ]
     chain = nft.add_base_chain(table, ISOLATE, "filter", nft.FORWARD, marks.BEFORE - 10)
     return [chain, *(nft.add_rule(table, ISOLATE, *rule) for rule in rules)]

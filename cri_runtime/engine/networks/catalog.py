@@ -20,6 +20,7 @@ from knarr.cri_runtime.engine.events import Events
 from knarr.cri_runtime.engine.model.request_types import NetworkCreate
 from knarr.cri_runtime.engine.networks.bridges import Bridges, allocation_lock
 from knarr.cri_runtime.engine.networks.definition import (
+    MTU,
     NAME,
     POD_NETWORKS,
     PREDEFINED,
@@ -34,6 +35,7 @@ from knarr.cri_runtime.network.bridge import BridgeNetwork
 from knarr.cri_runtime.network.errors import AddressTaken, NetworkError
 from knarr.cri_runtime.network.node import USER_BRIDGES
 from knarr.cri_runtime.pod import files
+from knarr.linux.firewall.kernel import mtu_of, uplink_mtu
 from knarr.storage.files import TEMP_SUFFIX, make_directory, remove_durably, replace_file
 from knarr.storage.stored_records import from_stored
 
@@ -81,7 +83,8 @@ class Catalog:
             # The control plane may give the runtime its range at any time.
             cidr = config["pod_cidr"] or files.read(f"{config['root']}/pod-cidr").strip()
             network.pools = [with_gateway({"Subnet": cidr})] if cidr else []
-            network.options = {NAME: config["bridge"]}
+            mtu = mtu_of(config["bridge"]) or uplink_mtu()
+            network.options = {NAME: config["bridge"], MTU: str(mtu)}
         return network
 
     def find(self, name: str) -> Network:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from dnslib import AAAA, PTR, QTYPE, RCODE, RR, A, DNSError, DNSQuestion, DNSRecord
 
-from knarr.cri_runtime.engine.networks.files import DNS_ADDRESS
+from knarr.cri_runtime.engine.networks.files import DNS_ADDRESS, DNS_LISTEN_PORT
 from knarr.cri_runtime.network.ruleset import PRIORITY_DSTNAT
 from knarr.dns import server
 from knarr.dns.upstream import PORT, NoResponse, Upstream
@@ -25,8 +25,6 @@ from knarr.linux.host_access import HOST_NAMES
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
 from knarr.linux.netns import entered
 
-LISTEN_PORT = 61053
-"""Above the ephemeral port range."""
 TABLE = "knarr_dns"
 TTL_S = 10
 ZONE = "cluster.local"
@@ -156,7 +154,7 @@ async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
     """Serve DNS in a network namespace until the returned stack is closed. Raises OSError."""
     with netns.open("rb") as namespace, entered(namespace.fileno()):
         tables = Netlink(NETLINK_NETFILTER)
-        sockets = server.bind_sockets(DNS_ADDRESS, LISTEN_PORT)
+        sockets = server.bind_sockets(DNS_ADDRESS, DNS_LISTEN_PORT)
     stack = AsyncExitStack()
     try:
         tables.request(*_redirection())
@@ -170,7 +168,7 @@ def _redirection() -> list[Request]:
     """``ip daddr 127.0.0.11 udp dport 53 dnat to :61053``, and the same for TCP."""
     address = nft.ipv4(DNS_ADDRESS)
     matches = [*nft.match_ipv4(), *nft.match_network("destination", address, b"\xff" * 4), *nft.match_ports(PORT, PORT)]
-    redirect = [nft.load(address, nft.R0), nft.load(nft.port(LISTEN_PORT), nft.R1), nft.dnat(nft.R0, nft.R1)]
+    redirect = [nft.load(address, nft.R0), nft.load(nft.port(DNS_LISTEN_PORT), nft.R1), nft.dnat(nft.R0, nft.R1)]
     recreate = [nft.add_table(TABLE), nft.delete_table(TABLE), nft.add_table(TABLE)]
     chain = nft.add_base_chain(TABLE, "output", "nat", nft.OUTPUT, PRIORITY_DSTNAT)
     rules = (

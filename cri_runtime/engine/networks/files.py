@@ -15,6 +15,8 @@ from knarr.protos.cri import runtime_pb2 as cri
 NAMES = ("hosts", "resolv.conf")
 """The files in /etc. The container's copies are stored in its directory."""
 DNS_ADDRESS = "127.0.0.11"
+DNS_LISTEN_PORT = 61053
+"""The port to which queries are redirected. It is above the ephemeral port range."""
 
 
 def hosts(container: Container, base: str, ips: Iterable[str], extra: Iterable[tuple[str, str]]) -> str:

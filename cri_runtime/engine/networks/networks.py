@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
+from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
@@ -183,7 +184,7 @@ class Networks:
         for member in members:
             with _log_errors(member.container.name):
                 member.adopt(list(filter(None, map(self.catalog.get, member.container.endpoints))))
-                if member.netns and files.DNS_ADDRESS in resolver.servers(resolver.read(_file(member, "resolv.conf"))):
+                if member.netns and _had_dns(member):
                     await self._serve_names(member, member.netns)
                 member.files = self._render_files(member)
                 await self._converge(member, list(member.networks))
@@ -214,6 +215,7 @@ class Networks:
         await member.publish(ports.nat_ports(container.state.ports))
         if member.netns and not member.dns and any(map(endpoints.has_dns, networks)):
             await self._serve_names(member, member.netns)
+            await self._add_iptables_rules(container, member.netns)
         for name, text in self._render_files(member).items():
             files.update(_file(member, name), member.files.get(name), text)
             member.files[name] = text
@@ -222,6 +224,14 @@ class Networks:
         from knarr.cri_runtime.engine.networks import dns
 
         member.dns = await dns.start(netns, partial(self._view, member))
+
+    async def _add_iptables_rules(self, container: Container, netns: Path) -> None:
+        from knarr.cri_runtime.engine.networks import iptables
+
+        if iptables.can_read_rules(container):
+            layout = await self._runtime.layout(container.cri_id)
+            layers = [Path(layer) for layer in (layout.upper_dir, *layout.lower_dirs)]
+            await in_thread(iptables.add_dns_rules, container, netns, layers)
 
     def _choose_ports(self, container: Container, gateway: Network | None) -> None:
         requested = ports.requested_ports(
@@ -322,7 +332,9 @@ class Networks:
 
         named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_dns(network)}
         cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
-        host_address = self.host_gateway(client.ips(gateway)) if (gateway := client.gateway) else ""
+        gateway = client.gateway
+        # The gateway of its own network: that of the pod network is inside the pod range of a nested cluster.
+        host_address = host_access.host_address(gateway.pools[0]["Gateway"]) if gateway else ""
         servers = container.host["Dns"] or ()
         localhost_dns = self._runtime.config.get("cluster_dns", "") if gateway and not servers else ""
         return dns.View(named, servers, gateway is None, cluster_dns, host_address, localhost_dns)
@@ -430,6 +442,13 @@ def _file(member: Member, name: str) -> Path:
     """The path of one of ``files.NAMES``. A container that an older version started uses the runtime's files."""
     path = member.container.directory / name
     return path if path.exists() or not member.netns else member.netns.parent / SHARED / name
+
+
+def _had_dns(member: Member) -> bool:
+    """Whether the previous engine was its DNS server. A node of kind has replaced the address in its resolv.conf."""
+    if any(map(endpoints.has_dns, member.networks)):
+        return True
+    return files.DNS_ADDRESS in resolver.servers(resolver.read(_file(member, "resolv.conf")))
 
 
 @contextmanager

@@ -129,10 +129,15 @@ def uplink() -> str:
 
 def uplink_mtu() -> int:
     """Return the MTU of the default route's device, or that of Ethernet if there is none."""
+    return mtu_of(uplink()) or DEFAULT_MTU
+
+
+def mtu_of(device: str) -> int:
+    """Return the MTU of a device, or 0 if it does not exist."""
     with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        response = fcntl.ioctl(sock, SIOCGIFMTU, struct.pack("16s24x", uplink().encode()))
+        response = fcntl.ioctl(sock, SIOCGIFMTU, struct.pack("16s24x", device.encode()))
         return int(struct.unpack_from("i", response, 16)[0])
-    return DEFAULT_MTU
+    return 0
 
 
 def pod_bridges() -> list[str]:

@@ -301,6 +301,11 @@ def xt_match(name: str, revision: int, info: bytes) -> bytes:
     return _expression("match", attr(1, name), attr(2, be32(revision)), attr(3, info))
 
 
+def xt_target(name: str, revision: int, info: bytes) -> bytes:
+    """An iptables target; ``info`` is that target's binary structure."""
+    return _expression("target", attr(1, name), attr(2, be32(revision)), attr(3, info))
+
+
 def verdict(code: int, chain: str = "") -> bytes:
     """End the rule: DROP, ACCEPT, RETURN, or JUMP to ``chain``."""
     return _expression("immediate", attr(1, be32(0)), nested(2, verdict_value(code, chain)))

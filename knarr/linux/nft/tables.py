@@ -93,11 +93,21 @@ def add_rule(table: str, chain: str, *expressions: bytes) -> Request:
 
 
 def insert_rule(
-    family: int, table: str, chain: str, expressions: Iterable[bytes], userdata: bytes = b"", before: int = 0
+    family: int,
+    table: str,
+    chain: str,
+    expressions: Iterable[bytes],
+    userdata: bytes = b"",
+    before: int = 0,
+    xt_protocol: int = 0,
 ) -> Request:
-    """Add a rule to a chain of any family: before the rule with the handle ``before``, or at the end if that is 0."""
+    """Add a rule to a chain of any family: before the rule with the handle ``before``, or at the end if that is 0.
+
+    An iptables match that is specific to a protocol needs its number as ``xt_protocol``.
+    """
     encoded = nested(4, *(attr(1 | 0x8000, expression) for expression in expressions))
     body = attr(1, table) + attr(2, chain) + encoded
+    body += nested(5, attr(1, be32(xt_protocol)), attr(2, be32(0))) if xt_protocol else b""
     body += attr(6, struct.pack("!Q", before)) if before else b""
     body += attr(7, userdata) if userdata else b""
     flags = NLM_F_CREATE | (0 if before else NLM_F_APPEND)

@@ -72,10 +72,10 @@ class Place:
             connection.close()
         return source[0]
 
-    def resolve(self, name: str, kind: str = "A", tcp: bool = False) -> list[str] | str:
+    def resolve(self, name: str, kind: str = "A", tcp: bool = False, server: str = "127.0.0.11") -> list[str] | str:
         """The records of a name, or the error."""
         with self.entered():
-            response = DNSRecord.parse(DNSRecord.question(name, kind).send("127.0.0.11", tcp=tcp, timeout=30))
+            response = DNSRecord.parse(DNSRecord.question(name, kind).send(server, tcp=tcp, timeout=30))
         assert all(record.rname == name for record in response.rr)
         return RCODE[response.header.rcode] if response.header.rcode else sorted(str(rr.rdata) for rr in response.rr)
 
@@ -456,9 +456,65 @@ def test_containers_reach_the_host_by_name_unless_their_network_is_internal(clie
     gateway = client.networks.get("bridge").attrs["IPAM"]["Config"][0]["Gateway"]
     hosts = Web(client, "plain", extra_hosts={"host.docker.internal": "192.0.2.9"}).run("grep internal /etc/hosts")
     assert hosts.split() == ["192.0.2.9", "host.docker.internal", gateway, "host.knarr.internal"]
-    assert Web(client, "web", client.networks.create("open").name).resolve("host.docker.internal") == [gateway]
+    web = Web(client, "web", client.networks.create("open").name)
+    assert web.resolve("host.docker.internal") == [web.ip("open", "Gateway")]
     closed = Web(client, "closed", client.networks.create("closed", internal=True).name)
     assert closed.resolve("host.docker.internal") in ("SERVFAIL", "NXDOMAIN")
+
+
+DOCKERS_RULES = """\
+-A OUTPUT -d 127.0.0.11/32 -j DOCKER_OUTPUT
+-A POSTROUTING -d 127.0.0.11/32 -j DOCKER_POSTROUTING
+-A DOCKER_OUTPUT -d 127.0.0.11/32 -p tcp -m tcp --dport 53 -j DNAT --to-destination 127.0.0.11:61053
+-A DOCKER_OUTPUT -d 127.0.0.11/32 -p udp -m udp --dport 53 -j DNAT --to-destination 127.0.0.11:61053
+-A DOCKER_POSTROUTING -s 127.0.0.11/32 -p tcp -m tcp --sport 61053 -j SNAT --to-source :53
+-A DOCKER_POSTROUTING -s 127.0.0.11/32 -p udp -m udp --sport 61053 -j SNAT --to-source :53
+"""
+"""What iptables-save shows in a container of dockerd 28.5, whose ports are random."""
+
+
+@pytest.mark.needs("iptables-legacy")
+@pytest.mark.parametrize(
+    ("variant", "options"), [("nft", {"privileged": True}), ("legacy", {"cap_add": ["net_admin"]})]
+)
+def test_a_container_can_move_the_dns_server_with_its_iptables(
+    node: Any, client: Any, variant: str, options: Any
+) -> None:
+    client.networks.create("app")
+    peer, web = Web(client, "peer", "app"), Web(client, "web", "app", **options)
+    assert web.sh("iptables-legacy-save") == peer.sh("iptables-nft-save; iptables-legacy-save") == ""
+    web.run(f"mkdir -p /usr/sbin; cd /usr/sbin; touch xtables-{variant}-multi; ln -s xtables-{variant}-multi iptables")
+    web.stop()
+    web.start()
+    saved = web.sh(f"iptables-{variant}-save")
+    assert "".join(line for line in saved.splitlines(True) if line.startswith("-A")) == DOCKERS_RULES
+
+    gateway = web.ip("app", "Gateway")
+    moved = saved.replace("-d 127.0.0.11", f"-d {gateway}").replace("source :53", f"source {gateway}:53")
+    web.sh(f"iptables-{variant}-restore <<END\n{moved}END")
+    web.run(f"echo nameserver {gateway} >/etc/resolv.conf")
+    for tcp in (False, True):
+        assert web.resolve("peer", tcp=tcp, server=gateway) == [peer.ip("app")]
+
+    rules = web.sh(f"iptables-{variant} -t nat -S")
+    node.kill_engine()
+    assert web.run("cat /etc/resolv.conf") == f"nameserver {gateway}\n"
+    assert web.resolve("peer", server=gateway) == [peer.ip("app")]
+    assert web.sh(f"iptables-{variant} -t nat -S") == rules
+
+
+def test_a_nested_cluster_may_use_the_clusters_ranges_within_its_network(client: Any) -> None:
+    client.networks.create("app")
+    one, two = Web(client, "one", "app"), Web(client, "two", "app")
+    for address in ("10.244.1.2", "10.96.0.2"):
+        two.sh(f"ip address add {address}/32 dev lo")
+        one.sh(f"ip route add {address} via {two.ip('app')}")
+        assert one.get(address) == "two"
+
+
+def test_the_default_network_names_the_mtu_of_its_containers(client: Any) -> None:
+    mtu = Web(client, "web").run("cat /sys/class/net/eth0/mtu").strip()
+    assert client.networks.get("bridge").attrs["Options"]["com.docker.network.driver.mtu"] == mtu
 
 
 def test_a_link_provides_a_name_and_variables_and_a_joined_container_shares_everything(client: Any) -> None:

@@ -1,0 +1,78 @@
+"""Docker's DNS rules, for containers that read and rewrite them with iptables.
+
+The nodes of kind and k3d make the embedded DNS server reachable for their pods: they pipe ``iptables-save`` through sed
+into ``iptables-restore``. That shows neither the table of ``dns.py`` nor native nftables expressions. So a container
+that may change its network also gets the rules that Docker would give it::
+
+    -A OUTPUT -d 127.0.0.11/32 -j DOCKER_OUTPUT
+    -A POSTROUTING -d 127.0.0.11/32 -j DOCKER_POSTROUTING
+    -A DOCKER_OUTPUT -d 127.0.0.11/32 -p tcp -m tcp --dport 53 -j DNAT --to-destination 127.0.0.11:61053
+    -A DOCKER_POSTROUTING -s 127.0.0.11/32 -p tcp -m tcp --sport 61053 -j SNAT --to-source :53
+
+The last two are repeated for UDP. DNS does not depend on them, because they need kernel modules that a host may lack.
+"""
+
+import errno
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.networks.files import DNS_ADDRESS, DNS_LISTEN_PORT
+from knarr.cri_runtime.pod.users import open_in_layers
+from knarr.dns.upstream import PORT
+from knarr.linux import xtables
+from knarr.linux.netns import entered
+from knarr.linux.paths import Held
+from knarr.linux.xtables import Jump, Nat, Rule
+
+log = logging.getLogger(__name__)
+
+LEGACY_PROGRAMS = ("xtables-legacy-multi", "xtables-multi")
+"""The files to which ``iptables`` links if it does not use nftables."""
+SYSTEM_PATH = ("/usr/sbin", "/sbin")
+
+
+def _chains() -> dict[str, list[Rule]]:
+    to_server = Nat("DNAT", DNS_ADDRESS, DNS_LISTEN_PORT)
+    from_server = Nat("SNAT", "", PORT)
+    return {
+        "OUTPUT": [Rule("destination", DNS_ADDRESS, Jump("DOCKER_OUTPUT"))],
+        "POSTROUTING": [Rule("destination", DNS_ADDRESS, Jump("DOCKER_POSTROUTING"))],
+        "DOCKER_OUTPUT": [Rule("destination", DNS_ADDRESS, to_server, name, PORT) for name in ("tcp", "udp")],
+        "DOCKER_POSTROUTING": [
+            Rule("source", DNS_ADDRESS, from_server, name, DNS_LISTEN_PORT) for name in ("tcp", "udp")
+        ],
+    }
+
+
+def can_read_rules(container: Container) -> bool:
+    """Whether the container has the capability that iptables needs. Pure."""
+    added = {name.upper().removeprefix("CAP_") for name in container.host["CapAdd"] or ()}
+    return container.host["Privileged"] or not added.isdisjoint(("NET_ADMIN", "ALL"))
+
+
+def add_dns_rules(container: Container, netns: Path, layers: Sequence[Path]) -> None:
+    """Add the rules, unless they exist. ``layers`` are the container's files, topmost first. Raises OSError."""
+    writers = [xtables.add_nftables_rules]
+    # Only if necessary: programs that can use both variants take a legacy table as a request to use that one.
+    if _find_iptables(container, layers) in LEGACY_PROGRAMS:
+        writers.append(xtables.add_legacy_rules)
+    with netns.open("rb") as namespace, entered(namespace.fileno()):
+        for add_rules in writers:
+            try:
+                add_rules(_chains())
+            except OSError as err:
+                if err.errno != errno.EEXIST:
+                    log.warning("cannot add iptables rules", extra={"container": container.name, "cause": str(err)})
+
+
+def _find_iptables(container: Container, layers: Sequence[Path]) -> str:
+    """The name of the file that the command ``iptables`` runs; empty if there is none."""
+    variables = dict(entry.partition("=")[::2] for entry in container.config["Env"] or ())
+    for directory in (*variables.get("PATH", "").split(":"), *SYSTEM_PATH):
+        fd = open_in_layers(layers, f"{directory.strip('/')}/iptables")
+        if fd >= 0:
+            with Held(fd):
+                return Path(f"/proc/self/fd/{fd}").readlink().name
+    return ""
