@@ -98,5 +98,6 @@ class Cgroups(Protocol):
     def children(self, path: str) -> list[str]:
         """Names of the cgroups directly below."""
 
-    def mounts(self) -> list[tuple[str, str, str]]:
-        """The mounts of a container's ``/sys/fs/cgroup``: (file system type, data, directory below it)."""
+    def mounts(self, in_all_hierarchies: bool = False) -> list[tuple[str, str, str]]:
+        """The mounts of a container's ``/sys/fs/cgroup``: (file system type, data, directory below it).
+        ``in_all_hierarchies`` is that of its limits."""

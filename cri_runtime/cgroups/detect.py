@@ -8,7 +8,11 @@ from knarr.cri_runtime.cgroups.v1 import V1
 from knarr.cri_runtime.cgroups.v2 import V2
 from knarr.linux import procfs
 
-V1_CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer")
+V1_CONTROLLERS = (
+    *("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer"),
+    *("blkio", "net_cls", "net_prio", "perf_event", "rdma", "misc", "name=systemd"),
+)
+"""The last one is not a controller, but the hierarchy in which systemd tracks processes. It is mounted like one."""
 TOP = Path("/sys/fs/cgroup")
 NO_CGROUPS = "knarr-no-cgroups"
 """The name of the tmpfs that a rootless cluster mounts on /sys/fs/cgroup if its user has no cgroup."""
@@ -25,6 +29,12 @@ def detect() -> Cgroups:
     if unified:
         return V2(unified)
     raise CgroupError("no cgroups are mounted: mount cgroup2 on /sys/fs/cgroup")
+
+
+def host_version() -> int:
+    """The host's cgroup version, 1 or 2, even if its cgroups are hidden from this process. Hybrid counts as 1."""
+    has_v1_memory = any("memory" in controllers.split(",") for controllers in procfs.cgroups("self"))
+    return 1 if has_v1_memory else 2
 
 
 def parse(mountinfo: str) -> tuple[dict[str, Path], Path | None]:

@@ -119,7 +119,7 @@ class EmulatedCgroups:
         """See the protocol."""
         return subdirectory_names(self._dir(path))
 
-    def mounts(self) -> list[tuple[str, str, str]]:
+    def mounts(self, in_all_hierarchies: bool = False) -> list[tuple[str, str, str]]:
         """See the protocol."""
         return []
 

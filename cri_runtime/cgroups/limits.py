@@ -45,8 +45,8 @@ class Limits:
     unified: Mapping[str, str] = field(default_factory=dict)
     """Files of v2 and their values, verbatim."""
     devices: tuple[DeviceRule, ...] | None = None
-    is_writable: bool = False
-    """Its processes may write to /sys/fs/cgroup, so it must exist in every hierarchy that is mounted there."""
+    in_all_hierarchies: bool = False
+    """On v1 it exists in every hierarchy, as it must if its processes create cgroups. Others are quicker to create."""
     is_pod: bool = False
     """The cgroup is that of a whole pod: see ``pod_weight_of``."""
 

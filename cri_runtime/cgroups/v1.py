@@ -5,6 +5,7 @@ import errno
 import os
 import signal
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -27,9 +28,10 @@ from knarr.cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits, v1_writes, v
 from knarr.cri_runtime.cgroups.v2 import V2
 
 REQUIRED_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices")
-"""Controllers for which every container has a cgroup. cpuset and hugetlb get one only when they are limited."""
+"""Controllers for which every container has a cgroup. The others get one when they are limited, or with
+``Limits.in_all_hierarchies``."""
 MOUNTED_CONTROLLERS = (*REQUIRED_CONTROLLERS, "cpuset")
-"""Controllers that are mounted in a container."""
+"""Controllers that are mounted in every container."""
 
 MIGRATE_ROUNDS = 5
 
@@ -93,8 +95,10 @@ class V1:
             write(switch, "1")
         else:
             self._kill_each(path)
-            if self.is_frozen(path):
-                self.freeze(path, False)  # a frozen process dies only when it is thawed
+        # A process that v1 has frozen dies only when it is thawed, and a container may freeze cgroups below its own.
+        for directory, _, _ in os.walk(self._dir("freezer", path)):
+            with suppress(CgroupError):  # the cgroup is gone
+                write(f"{directory}/freezer.state", "THAWED")
 
     def freeze(self, path: str, frozen: bool) -> None:
         """See the protocol."""
@@ -122,9 +126,9 @@ class V1:
         """See the protocol."""
         return sorted({name for directory in self._dirs(path) for name in subdirectory_names(directory)})
 
-    def mounts(self) -> list[tuple[str, str, str]]:
+    def mounts(self, in_all_hierarchies: bool = False) -> list[tuple[str, str, str]]:
         """See the protocol. v2 is not among them: programs that find it mounted look for their limits there."""
-        mounted = [c for c in MOUNTED_CONTROLLERS if c in self._tops]
+        mounted = [c for c in self._tops if in_all_hierarchies or c in MOUNTED_CONTROLLERS]
         by_top: dict[str, list[str]] = {}
         for controller in mounted:
             by_top.setdefault(self._tops[controller], []).append(controller)
@@ -175,7 +179,7 @@ class V1:
     def _needed_controllers(self, limits: Limits) -> list[str]:
         freezer = () if self._unified else ("freezer",)  # v2 can freeze too
         needed = {
-            *(MOUNTED_CONTROLLERS if limits.is_writable else REQUIRED_CONTROLLERS),
+            *(self._tops if limits.in_all_hierarchies else REQUIRED_CONTROLLERS),
             *freezer,
             *(controller for controller, _, _ in v1_writes(limits)),
         }

@@ -91,7 +91,7 @@ class V2:
         """See the protocol."""
         return subdirectory_names(self._dir(path))
 
-    def mounts(self) -> list[tuple[str, str, str]]:
+    def mounts(self, in_all_hierarchies: bool = False) -> list[tuple[str, str, str]]:
         """See the protocol."""
         return [("cgroup2", "", "")]
 

@@ -126,11 +126,13 @@ async def _create(
             account = resolve(UserRequest(str(user.uid)), *new_tables)
             user = replace(user, home=account.home)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
+    # Any container of the engine may run systemd, which needs a cgroup of its own in every hierarchy.
+    in_all_hierarchies = config.linux.security_context.privileged or is_restartable(pod)
     paths = spec.HostPaths(
         container=home,
         shared=runtime.sandbox_state(sandbox.record.id) / SHARED,
         lower=lower,
-        cgroup_mounts=runtime.cgroups.mounts(),
+        cgroup_mounts=runtime.cgroups.mounts(in_all_hierarchies),
         log=record.log_path,
         volumes=volume_layers,
     )
@@ -159,7 +161,7 @@ async def _create(
     # The record comes before the cgroup, so that recovery finds everything that exists.
     durable = runtime.records.create(record, functools.partial(reserve_space, str(home)))
     limits = replace(spec.limits_of(config.linux.resources), devices=spec.device_rules(config, document["devices"]))
-    limits = replace(limits, is_writable=document["privileged"])
+    limits = replace(limits, in_all_hierarchies=in_all_hierarchies)
     try:
         document["cgroup"] = spec.cgroup_spec(runtime.ancestors.create(record.cgroup, limits))
     except CgroupError as err:

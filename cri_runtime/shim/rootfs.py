@@ -133,6 +133,9 @@ def _mount_cgroups(root: int, mounts: list[tuple[str, str, str]], flags: int) ->
             os.mkdir(directory, 0o755, dir_fd=top)
             with suppress(OSError):
                 mount(fstype, f"{_fd_path(top)}/{directory}", fstype, flags, data)
+            if "," in directory:  # programs look for "cpu", which systemd mounts on "cpu,cpuacct"
+                for controller in directory.split(","):
+                    os.symlink(directory, controller, dir_fd=top)
         setns(namespace, CLONE_NEWCGROUP)
         mount("", _fd_path(top), "", MS_BIND | MS_REMOUNT | flags)
 

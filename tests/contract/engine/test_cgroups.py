@@ -10,10 +10,12 @@ import pytest
 from support.waiting import until
 
 from knarr.cri_runtime.cgroups import detect
+from knarr.linux import procfs
 
 TOP = Path("/sys/fs/cgroup")
 IS_V2 = (TOP / "cgroup.subtree_control").exists()
 needs_v2 = pytest.mark.skipif(not IS_V2, reason="needs cgroup v2 as the only hierarchy")
+needs_v1 = pytest.mark.skipif(not (TOP / "freezer").exists(), reason="this host has no freezer of version 1")
 SECOND = 10**9
 SLEEP = ["sleep", "6000"]
 NESTING = """
@@ -99,6 +101,33 @@ def test_the_lifecycle_covers_nested_cgroups(client, pid_mode):
     until(lambda: not cgroups.pids(path))
     container.remove()
     assert not [*TOP.glob(path[1:]), *TOP.glob(f"*{path}")]
+
+
+@needs_v1
+@pytest.mark.parametrize("privileged", [False, True])
+def test_a_container_has_its_own_cgroup_in_every_hierarchy(client, privileged):
+    options = {"privileged": privileged, "cgroupns": "private", "network_mode": "none", "detach": True}
+    container = client.containers.run("busybox", SLEEP, **options)
+    path = cgroup_path(container)
+    assert set(procfs.cgroups(container.attrs["State"]["Pid"]).values()) == {path}
+    hierarchies = {top.name for top in TOP.iterdir()} - {"unified"}
+    assert set(output(container, "ls", "/sys/fs/cgroup").split()) == hierarchies
+    for name in hierarchies:
+        assert "1" in output(container, "cat", f"/sys/fs/cgroup/{name}/tasks").split()
+
+
+@needs_v1
+def test_nested_cgroups_are_removed_from_every_hierarchy_even_if_frozen(client):
+    options = {"privileged": True, "cgroupns": "private", "network_mode": "none", "detach": True}
+    container = client.containers.run("busybox", SLEEP, **options)
+    path = cgroup_path(container)
+    script = """cd /sys/fs/cgroup; sleep 6001 >/dev/null 2>&1 &
+        for top in *; do mkdir -p $top/outer/inner; done
+        echo $! >freezer/outer/inner/tasks; echo FROZEN >freezer/outer/freezer.state"""
+    output(container, "sh", "-ec", script)
+    until(lambda: Path(f"{TOP}/freezer{path}/outer/inner/freezer.state").read_text() == "FROZEN\n")
+    container.remove(force=True)
+    assert not [*TOP.glob(f"*{path}")]
 
 
 @pytest.fixture
