@@ -6,15 +6,16 @@ the writable layer of the previous attempt.
 
 import json
 import os
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.engine.containers import tmpfs
 from knarr.cri_runtime.engine.containers.sharing import VolumeSharing
 from knarr.cri_runtime.engine.errors import BadRequest, NotFound
-from knarr.cri_runtime.engine.model import keep_id, translate
+from knarr.cri_runtime.engine.model import translate
 from knarr.cri_runtime.engine.model.mounts import is_engine_socket, with_shm
 from knarr.cri_runtime.engine.model.record import Attempt, Container, Mount
 from knarr.cri_runtime.engine.model.settings import SHARED_MODES, security_options
@@ -25,14 +26,8 @@ from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.pod import extensions
 from knarr.cri_runtime.pod.rootfs import fill_volumes
 from knarr.cri_runtime.pod.users import read_from_layers
-from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
-from knarr.linux.id_swap import IdSwap
-from knarr.linux.mount import mount, umount2
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import make_directory, replace_file
-
-RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
-"""The default mount flags of a tmpfs, keyed by the option that clears each flag."""
 
 
 class Attempts:
@@ -160,7 +155,7 @@ class Attempts:
             elif entry.kind == "bind" and is_engine_socket(entry.source):
                 source = self._engine_socket
             elif not (
-                source := _tmpfs_path(container, index) if entry.kind == "tmpfs" else Path(entry.source)
+                source := tmpfs.tmpfs_path(container, index) if entry.kind == "tmpfs" else Path(entry.source)
             ).exists():
                 source.mkdir(parents=True)
             mounts.append(replace(entry, source=str(source)))
@@ -180,7 +175,10 @@ class Attempts:
         """Start the prepared attempt."""
         height, width = [*container.host["ConsoleSize"], 0, 0][:2]
         size = [(extensions.TERMINAL_SIZE, f"{width}x{height}")] if container.config["Tty"] and width else []
-        with _tmpfs_mounted(container, await self._runtime.id_swap(container.cri_id)):
+        with ExitStack() as stack:
+            if tmpfs.has_tmpfs(container):
+                layout = await self._runtime.layout(container.cri_id)
+                stack.enter_context(tmpfs.mounted(container, layout))
             await self._cri.StartContainer(cri.StartContainerRequest(container_id=container.cri_id), metadata=size)
 
     async def release(self, container: Container) -> None:
@@ -243,37 +241,3 @@ def resolve_subpath(volume: Path, subpath: str) -> Path:
     if not path.exists():
         raise NotFound(f"cannot access path {volume / subpath}: no such file or directory")
     return path
-
-
-def tmpfs_flags(options: list[str]) -> int:
-    """Pure: the mount flags for the options of a tmpfs. If two options conflict, the last one wins."""
-    flags = sum(RESTRICTIONS.values())
-    for option in options:
-        flags &= ~{**RESTRICTIONS, "relatime": MS_NOATIME}.get(option, 0)
-        flags |= {**RESTRICTIONS, "atime": MS_NOATIME}.get(option[2:], 0) if option.startswith("no") else 0
-    return flags
-
-
-def _tmpfs_path(container: Container, index: int) -> Path:
-    return container.directory / f"tmpfs-{index}"
-
-
-def unmount_tmpfs(directory: Path) -> None:
-    """Unmount each tmpfs that an engine left in a container's directory when it was killed during the start."""
-    for path in directory.glob("tmpfs-*"):
-        with suppress(OSError):  # nothing is mounted there any more
-            while True:
-                umount2(str(path), MNT_DETACH)
-
-
-@contextmanager
-def _tmpfs_mounted(container: Container, swap: IdSwap) -> Iterator[None]:
-    """Mount each tmpfs on the node while the container starts. The container's bind mounts then keep them alive."""
-    with ExitStack() as stack:
-        for index, entry in enumerate(with_shm(container)):
-            if entry.kind == "tmpfs":
-                options, path = entry.options.split(","), str(_tmpfs_path(container, index))
-                flags = tmpfs_flags(options)
-                mount("tmpfs", path, "tmpfs", flags, ",".join(keep_id.tmpfs_options(["mode=1777", *options], swap)))
-                stack.callback(umount2, path, MNT_DETACH)
-        yield

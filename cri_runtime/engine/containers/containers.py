@@ -17,9 +17,10 @@ from knarr.concurrency.tasks import in_thread, shielded
 from knarr.containers import interception
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine import own_socket, stored
-from knarr.cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
+from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
 from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
+from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from knarr.cri_runtime.engine.events import Events
 from knarr.cri_runtime.engine.model import keep_id, legacy_format, record, settings, support, translate

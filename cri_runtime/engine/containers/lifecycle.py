@@ -48,8 +48,9 @@ from typing import Any, Protocol
 
 from knarr.concurrency.tasks import run_all, shielded
 from knarr.cri_runtime.cgroups import detect
-from knarr.cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
+from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
+from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
 from knarr.cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,

@@ -110,3 +110,11 @@ def test_a_mount_that_fails_is_reported_without_its_options(client: DockerClient
         run(client, "remote", "true")
     assert "secret" not in str(caught.value)
     volume.remove()
+
+
+def test_a_tmpfs_takes_the_mode_of_the_directory_that_it_covers(client: DockerClient, tmp_path: Path) -> None:
+    (tmp_path / "private").mkdir(0o710)
+    tmpfs = {"/etc": "", "/etc/new": "", "/new": "", "/host/private": "", "/tmp": "mode=700", "/dev/shm": ""}
+    options = {"tmpfs": tmpfs, "volumes": [f"{tmp_path}:/host"], "network_mode": "none"}
+    modes = client.containers.run("busybox", ["stat", "-c", "%a", *tmpfs], **options)
+    assert modes.decode().split() == ["755", "1777", "1777", "710", "700", "1777"]

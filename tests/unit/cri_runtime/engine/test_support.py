@@ -16,7 +16,7 @@ from knarr.cri_runtime.build.mounts import RunMount, parse_mount
 from knarr.cri_runtime.engine.api import app, parameters
 from knarr.cri_runtime.engine.build.buildkit import support as buildkit
 from knarr.cri_runtime.engine.build.buildkit.progress import Feed
-from knarr.cri_runtime.engine.containers.attempts import tmpfs_flags
+from knarr.cri_runtime.engine.containers.tmpfs import tmpfs_flags
 from knarr.cri_runtime.engine.errors import BadRequest, Unsupported
 from knarr.cri_runtime.engine.go_json import Map, NoAction, Pointer, conform, decode, schema_of, unknown_fields
 from knarr.cri_runtime.engine.model import request_types, settings, support, translate

@@ -1,0 +1,82 @@
+"""The tmpfs mounts of a container. CRI has only bind mounts, so each is mounted on the node while the container starts.
+
+The container's bind mount then keeps the file system alive.
+"""
+
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from knarr.cri_runtime.engine.model import keep_id
+from knarr.cri_runtime.engine.model.mounts import with_shm
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.pod.users import open_in_layers
+from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
+from knarr.linux.id_swap import IdSwap
+from knarr.linux.mount import mount, umount2
+from knarr.linux.paths import Held
+from knarr.protos.knarr import pods_pb2
+
+RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
+"""The default mount flags of a tmpfs, keyed by the option that clears each flag."""
+DEFAULT_MODE = 0o1777
+KERNEL_DIRECTORIES = ("/dev", "/proc", "/sys")
+"""The runtime mounts file systems on these, which hide the image's directories."""
+
+
+def has_tmpfs(container: Container) -> bool:
+    """Whether a container needs :func:`mounted` to start."""
+    return any(entry.kind == "tmpfs" for entry in with_shm(container))
+
+
+def tmpfs_flags(options: list[str]) -> int:
+    """Pure: the mount flags for the options of a tmpfs. If two options conflict, the last one wins."""
+    flags = sum(RESTRICTIONS.values())
+    for option in options:
+        flags &= ~{**RESTRICTIONS, "relatime": MS_NOATIME}.get(option, 0)
+        flags |= {**RESTRICTIONS, "atime": MS_NOATIME}.get(option[2:], 0) if option.startswith("no") else 0
+    return flags
+
+
+def tmpfs_path(container: Container, index: int) -> Path:
+    """The mount point on the node for the mount with this index in ``with_shm``."""
+    return container.directory / f"tmpfs-{index}"
+
+
+def unmount_tmpfs(directory: Path) -> None:
+    """Unmount each tmpfs that an engine left in a container's directory when it was killed during the start."""
+    for path in directory.glob("tmpfs-*"):
+        with suppress(OSError):  # nothing is mounted there any more
+            while True:
+                umount2(str(path), MNT_DETACH)
+
+
+@contextmanager
+def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[None]:
+    """Mount each tmpfs on the node during the block. ``layout``: that of the attempt to start. Raises OSError."""
+    swap = IdSwap(layout.swapped_uid, layout.swapped_gid)
+    with ExitStack() as stack:
+        for index, entry in enumerate(with_shm(container)):
+            if entry.kind == "tmpfs":
+                options = [f"mode={_covered_mode(entry.target, layout):o}", *entry.options.split(",")]
+                data = ",".join(keep_id.tmpfs_options(options, swap))
+                path = str(tmpfs_path(container, index))
+                mount("tmpfs", path, "tmpfs", tmpfs_flags(options), data)
+                stack.callback(umount2, path, MNT_DETACH)
+        yield
+
+
+def _covered_mode(target: str, layout: pods_pb2.ContainerLayout) -> int:
+    """The mode of the directory that a tmpfs on ``target`` covers, which runc gives to the tmpfs."""
+    layers_by_top: dict[str, Sequence[str]] = {"": layout.lower_dirs, **dict.fromkeys(KERNEL_DIRECTORIES, ())}
+    for other in layout.mounts:
+        layers_by_top[other.target] = [other.source] if Path(other.source).is_dir() else []
+    top = max((top for top in layers_by_top if target.startswith(f"{top}/")), key=len)
+    layers = [Path(layer) for layer in layers_by_top[top]]
+    fd = open_in_layers(layers, target.removeprefix(f"{top}/"))
+    if fd < 0:
+        return DEFAULT_MODE
+    with Held(fd):
+        return stat.S_IMODE(os.fstat(fd).st_mode)
