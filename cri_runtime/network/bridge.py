@@ -10,6 +10,7 @@ import asyncio
 import errno
 import logging
 import os
+import time
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -180,6 +181,11 @@ class BridgeNetwork:
         """The addresses of ``owner``. Call it while no other operation runs."""
         return [str(address) for pool in self._pools if (address := pool.address_of(owner))]
 
+    @property
+    def has_ipv6(self) -> bool:
+        """Whether its members also get an IPv6 address."""
+        return len(self._pools) > 1
+
     def ready(self) -> tuple[bool, str, str]:
         """CRI's NetworkReady condition: status, reason, message."""
         if self._state[0] and (conflict := self._route_conflict):
@@ -190,10 +196,10 @@ class BridgeNetwork:
         """Repair other programs' changes to the packet filter, the bridge and forwarding. Runs until canceled."""
         await repair_forever({self.table: self})
 
-    async def repair(self) -> None:
-        """Restore the bridge and forwarding. Raises NetworkError."""
+    async def repair(self, with_forwarding: bool = True) -> None:
+        """Restore the bridge, and the host's forwarding in its IP versions. Raises NetworkError."""
         if self._state[0]:
-            await self._run(self._repair)
+            await self._run(self._repair, with_forwarding)
 
     async def check_filters(self, known: list[Table] | None) -> list[Table] | None:
         """Restore the table, and the rules in other firewalls. Raises OSError.
@@ -247,7 +253,7 @@ class BridgeNetwork:
         if self._sockets is None:
             self._sockets = Netlink(), Netlink(NETLINK_NETFILTER)
             self._firewall = firewall_of(self._bridge, self._tables)
-            families = [forwarding.IPV4, forwarding.IPV6] if self._has_ipv6 else [forwarding.IPV4]
+            families = [forwarding.IPV4, forwarding.IPV6] if self.has_ipv6 else [forwarding.IPV4]
             self._forwarding = [forwarding.Forwarding(family, self._tables) for family in families]
         for pool in self._pools:
             pool.load()
@@ -258,13 +264,15 @@ class BridgeNetwork:
         self._open_firewalls()
         self._routes.request(links.delete_group(self._deleted, tolerated=GONE))
 
-    def _repair(self) -> None:
+    def _repair(self, with_forwarding: bool) -> None:
         """Restore the bridge with its ports, address and route, and forwarding."""
         if not (self._state[0] and self._index):
             return
         self._adopt_bridge()
         if not table_exists(self._tables, self.table):
             self._write_table()
+        elif not with_forwarding:
+            route_localhost(self._bridge)
         elif self._forward():
             log.warning("another program disabled packet forwarding: re-enabled it, since pods need it")
 
@@ -296,10 +304,6 @@ class BridgeNetwork:
             samples.append(packets.pod_packets(ruleset.link_of(self._bridge), self._host.address, uplink))
         self._firewall.open([packet for sample in samples for packet in sample], known)
         return self._firewall.tables
-
-    @property
-    def _has_ipv6(self) -> bool:
-        return len(self._pools) > 1
 
     @property
     def _routes(self) -> Netlink:
@@ -348,7 +352,7 @@ class BridgeNetwork:
     def _ipv6_addresses(self, index: int, addresses: list[Interface]) -> list[Request]:
         """Give a device the second of its ``addresses``, if any, and the link-local one that neighbor discovery
         needs."""
-        if not self._has_ipv6:
+        if not self.has_ipv6:
             return []
         link_local = IPv6Interface((0xFE80 << 112 | int(addresses[0]), 64))
         return [links.add_address(index, address, EXISTS) for address in (addresses[1], link_local)]
@@ -519,16 +523,24 @@ async def repair_forever(bridges: Mapping[str, BridgeNetwork]) -> None:
             except OSError as err:
                 log.warning("cannot check the firewalls", extra={"table": bridge.table, "cause": str(err)})
 
+    async def repair(is_complete: bool) -> None:
+        # One bridge keeps forwarding for all, because the cost of that check grows with their number.
+        keeper = max(current(), key=lambda bridge: bridge.has_ipv6, default=None)
+        for bridge in current():
+            try:
+                if is_complete or bridge is keeper:
+                    await bridge.repair(with_forwarding=bridge is keeper)
+            except NetworkError as err:
+                log.warning("cannot repair the pod network", extra={"cause": str(err)})
+
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(firewall.follow(bridges, check_filters), name="packet filters")
         with forwarding.Monitor() as changes:
             while True:
-                await changes.wait(until_tick(CHECK_INTERVAL_S))
-                for bridge in current():
-                    try:
-                        await bridge.repair()
-                    except NetworkError as err:
-                        log.warning("cannot repair the pod network", extra={"cause": str(err)})
+                due = time.monotonic() + until_tick(CHECK_INTERVAL_S)
+                while await changes.wait(due - time.monotonic()):
+                    await repair(is_complete=False)
+                await repair(is_complete=True)
 
 
 def device_of(sandbox_id: str) -> str:

@@ -330,12 +330,20 @@ class Monitor:
     def __exit__(self, *_: object) -> None:
         self._socket.close()
 
-    async def wait(self, timeout_s: float) -> None:
-        """Return after a change, or after ``timeout_s``."""
-        with suppress(OSError):  # the timeout, or ENOBUFS: notifications were lost
+    async def wait(self, timeout_s: float) -> bool:
+        """Return True after a change, or False after ``timeout_s``."""
+        if timeout_s <= 0:
+            return False
+        try:
             async with asyncio.timeout(timeout_s):
                 while not _is_relevant(await asyncio.get_running_loop().sock_recv(self._socket, RECEIVE_BYTES)):
                     pass
+            while True:  # one check covers the changes that are already queued
+                self._socket.recv(RECEIVE_BYTES)
+        except TimeoutError:
+            return False
+        except OSError:  # the queue is empty, or it has overflowed
+            return True
 
 
 def _is_relevant(datagram: bytes) -> bool:

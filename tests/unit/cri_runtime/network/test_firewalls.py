@@ -228,7 +228,7 @@ async def test_a_failed_check_is_retried(
     network = make_network()
     await network.setup()
     run("ip", "link", "delete", "ktest0")
-    monkeypatch.setattr(network, "_repair", lambda: None)  # or the bridge could be back before the check
+    monkeypatch.setattr(network, "_repair", lambda *_: None)  # or the bridge could be back before the check
     monitor = asyncio.create_task(network.keep())
     for _ in range(2):
         caplog.clear()

@@ -13,7 +13,9 @@ from typing import Any
 import pytest
 from support.waiting import until_async
 
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.cri_runtime.network import BridgeNetwork
+from knarr.cri_runtime.network.bridge import repair_forever
 from knarr.cri_runtime.network.types import Subnet, UserNetwork
 from knarr.linux import forwarding, netns
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
@@ -285,3 +287,22 @@ async def test_forwarding_stays_enabled_for_a_network_set_up_during_the_last_tea
     await first.teardown()
     await asyncio.wrap_future(setups[0])
     assert forwarding.IPV4.is_set("lo") and forwarding.IPV6.is_set("all")
+
+
+async def test_a_check_of_many_bridges_reads_the_hosts_forwarding_once(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    only_ipv4 = BridgeNetwork("ktest9", "10.250.1.0/24", host.directory / "9")
+    host.networks.append(only_ipv4)
+    networks = [only_ipv4, host.network(1), host.network(2)]
+    for network in networks:
+        await network.setup()
+    steps = []
+    keep, repair_last = forwarding.Forwarding.keep, networks[-1]._repair
+    monkeypatch.setattr(forwarding.Forwarding, "keep", lambda self: (steps.append(self._family), keep(self))[1])
+    monkeypatch.setattr(networks[-1], "_repair", lambda *args: (repair_last(*args), steps.append("done")))
+    monkeypatch.setattr("knarr.cri_runtime.network.bridge.until_tick", lambda _: 0)
+    watcher = asyncio.create_task(repair_forever({network.table: network for network in networks}))
+    await until_async(lambda: "done" in steps, "a check of all bridges")
+    await cancel_and_wait(watcher)
+    assert steps[: steps.index("done")] == [forwarding.IPV4, forwarding.IPV6]
