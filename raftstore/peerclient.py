@@ -17,7 +17,15 @@ from knarr.protos.etcd import rpc_pb2 as etcd
 from knarr.protos.knarr import raft_pb2 as pb
 from knarr.protos.knarr import raft_pb2_grpc as rpc
 from knarr.raftstore.config import PEER_URLS
-from knarr.raftstore.errors import LeaderChanged, LearnerNotReady, MemberNotFound, NoLeader, NotLeader, Unavailable
+from knarr.raftstore.errors import (
+    EtcdError,
+    LeaderChanged,
+    LearnerNotReady,
+    MemberNotFound,
+    NoLeader,
+    NotLeader,
+    Unavailable,
+)
 from knarr.raftstore.server.errors import from_wire
 from knarr.rpc.serving import TLS, open_channel
 
@@ -126,6 +134,27 @@ class Members:
         """Return the status of each member, sorted by name. Raises Unavailable if none responds."""
         members = sorted(await self.list(), key=lambda member: (member.name, member.ID))
         return await asyncio.gather(*map(self._report, members))
+
+    async def keeps_leader(self) -> bool:
+        """Whether there is a leader that will stay in office.
+
+        A leader that has lost its quorum steps down only after up to two election timeouts. So unless a majority
+        responds, this waits for that.
+        """
+        deadline = asyncio.get_running_loop().time() + ELECTION_S
+        while True:
+            is_last_check = asyncio.get_running_loop().time() >= deadline
+            try:
+                reports = await self.reports()
+            except EtcdError:
+                return False
+            if leader_of(reports) is None:
+                return False
+            voters = [report for report in reports if not report.member.isLearner]
+            responding = [report for report in voters if report.url]
+            if 2 * len(responding) > len(voters) or is_last_check:
+                return True
+            await asyncio.sleep(RETRY_S)
 
     async def _report(self, member: etcd.Member) -> Report:
         urls = dict.fromkeys([*member.peerURLs, *self._urls])  # a member may have moved and not reported it yet

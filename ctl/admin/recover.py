@@ -33,8 +33,7 @@ from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.raftstore.errors import EtcdError, StorageError
-from knarr.raftstore.peerclient import leader_of
+from knarr.raftstore.errors import StorageError
 from knarr.raftstore.snapshot import salvage
 from knarr.storage.files import sync_directory
 
@@ -101,10 +100,7 @@ def _check_recovery_needed(cluster: LocalCluster) -> None:
 
     async def has_leader() -> bool:
         async with members.own_members(cluster) as store:
-            try:
-                return leader_of(await store.reports()) is not None
-            except EtcdError:
-                return False
+            return await store.keeps_leader()
 
     if not cluster.settings.has_members:
         raise LocalClusterError("the store needs no other control plane: 'ctl up' starts what is missing")

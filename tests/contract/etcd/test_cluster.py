@@ -14,7 +14,7 @@ import grpc
 import lmdb
 import pytest
 from etcd_members import DEADLINE_S, Cluster, Process
-from support.waiting import until
+from support.waiting import until, until_async
 
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd import rpc_pb2_grpc as rpc
@@ -291,6 +291,16 @@ async def test_programs_manage_members_over_their_peer_urls(
     async with Members(["http://127.0.0.1:1"], None) as nobody:
         with pytest.raises(Unavailable, match="no member of the store is responding"):
             await nobody.list()
+
+
+async def test_a_leader_that_has_just_lost_its_quorum_does_not_count(new_cluster: Callable[..., Cluster]) -> None:
+    cluster = new_cluster()
+    await asyncio.to_thread(cluster.start, 2)
+    leader = await asyncio.to_thread(cluster.await_leader)
+    async with Members([leader.peer_url], None) as members:
+        await until_async(members.keeps_leader, "a leader with a quorum")
+        next(member for member in cluster.alive() if member is not leader).kill()
+        assert not await members.keeps_leader()
 
 
 def try_promote(member: Process, id: int) -> str:
