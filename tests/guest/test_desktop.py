@@ -13,7 +13,7 @@ from guest.desktop import HOME, UID, USER, Desktop
 from guest.installed import prepare_desktop
 from guest.machine import Guest
 from guest.parts import NoGuest
-from support import stoppable
+from support import stoppable, systemd_container
 
 ROOT = Path(__file__).parents[2]
 SHARED = tuple(dict.fromkeys((ROOT, Path(sys.prefix), Path(sys.base_prefix))))
@@ -48,6 +48,24 @@ def take_marks(desktop: Desktop, marks: str) -> list[str]:
 def assert_orderly(marks: list[str]) -> None:
     """The pod and the Docker container stop concurrently."""
     assert [mark for mark in marks if mark != "box TERM"] == stoppable.ORDERLY and marks.count("box TERM") == 1
+
+
+@pytest.mark.parametrize("user", ["root", USER])
+def test_systemd_runs_in_a_container(desktop: Desktop, user: str) -> None:
+    def wait_for_boot(times: int) -> None:
+        desktop.terminal(f"until {systemd_container.has_booted(times)}; do ctl container top machine; done", user)
+
+    desktop.log_in(user)
+    desktop.terminal(systemd_container.create_image(), user)
+    desktop.terminal(systemd_container.run(systemd_container.INIT), user)
+    wait_for_boot(1)
+    assert "0::/system.slice/app.service" in desktop.terminal(systemd_container.start_service(), user)
+    limit = "ctl container exec machine busybox cat /sys/fs/cgroup/system.slice/app.service/memory.max"
+    assert int(desktop.terminal(limit, user)) == 50 << 20
+    desktop.terminal(systemd_container.RESTART, user)
+    wait_for_boot(2)
+    desktop.terminal(f"{systemd_container.HAS_STOPPED_SERVICE}; ctl down --purge", user)
+    desktop.log_out(user)
 
 
 def test_a_confined_container_dies_with_its_supervisor(desktop: Desktop) -> None:

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from knarr.containers import single_id
 from knarr.containers.docker_responses import BuildCacheRecord
-from knarr.cri_runtime.cgroups import detect
+from knarr.cri_runtime.cgroups.detect import TOP, detect, host_version
 from knarr.cri_runtime.engine.api.containers import sizes
 from knarr.cri_runtime.engine.api.httputils import NEWEST, OLDEST, engine_of, json_response, version_of
 from knarr.cri_runtime.engine.build import cache
@@ -29,6 +29,16 @@ from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 
 routes = web.RouteTableDef()
+
+LIMITS = {
+    "SwapLimit": "memory",
+    "CpuCfsPeriod": "cpu",
+    "CpuCfsQuota": "cpu",
+    "CPUShares": "cpu",
+    "CPUSet": "cpuset",
+    "PidsLimit": "pids",
+}
+"""The cgroup controller that each kind of limit needs."""
 
 DOCKER_VERSION = "28.3.0+knarr"
 """The Docker release that introduced API version NEWEST. Clients compare this number to enable features."""
@@ -121,12 +131,14 @@ def _host_info() -> JsonObject:
 def _limits() -> JsonObject:
     """Report which resource limits are supported. Without cgroups, the runtime still monitors memory usage."""
     kind = detect().version
-    limits = ("SwapLimit", "CpuCfsPeriod", "CpuCfsQuota", "CPUShares", "CPUSet", "PidsLimit")
+    controllers = set() if kind == "none" else set(LIMITS.values())
+    if kind == "v2":  # a user's systemd may delegate only some, and kind then says how to add the others
+        controllers = set((TOP / "cgroup.controllers").read_text().split())
     return {
         "CgroupDriver": "none" if kind == "none" else "cgroupfs",
-        "CgroupVersion": "1" if kind in ("v1", "hybrid") else "2",
+        "CgroupVersion": str(host_version()),
         "MemoryLimit": True,
-        **dict.fromkeys(limits, kind != "none"),
+        **{limit: controller in controllers for limit, controller in LIMITS.items()},
         "OomKillDisable": False,
     }
 

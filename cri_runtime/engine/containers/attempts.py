@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
-from knarr.cri_runtime.engine.containers import tmpfs
+from knarr.cri_runtime.engine.containers import systemd, tmpfs
 from knarr.cri_runtime.engine.containers.sharing import VolumeSharing
 from knarr.cri_runtime.engine.errors import BadRequest, NotFound
 from knarr.cri_runtime.engine.model import translate
@@ -84,6 +84,7 @@ class Attempts:
         """Ensure that a stopped container has a startable attempt that is connected to its networks."""
         if not container.is_prepared:
             await self._renew(container)
+        await systemd.check_cgroups(self._runtime, container)
         container.is_prepared = False
         _end_last_line(container.log_path)
         await self.networks.attach(container)

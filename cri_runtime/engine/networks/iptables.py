@@ -14,23 +14,19 @@ The last two are repeated for UDP. DNS does not depend on them, because they nee
 
 import errno
 import logging
-from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.networks.files import DNS_ADDRESS, DNS_LISTEN_PORT
-from knarr.cri_runtime.pod.users import open_in_layers
 from knarr.dns.upstream import PORT
 from knarr.linux import xtables
 from knarr.linux.netns import entered
-from knarr.linux.paths import Held
 from knarr.linux.xtables import Jump, Nat, Rule
 
 log = logging.getLogger(__name__)
 
 LEGACY_PROGRAMS = ("xtables-legacy-multi", "xtables-multi")
 """The files to which ``iptables`` links if it does not use nftables."""
-SYSTEM_PATH = ("/usr/sbin", "/sbin")
 
 
 def _chains() -> dict[str, list[Rule]]:
@@ -52,11 +48,11 @@ def can_read_rules(container: Container) -> bool:
     return container.host["Privileged"] or not added.isdisjoint(("NET_ADMIN", "ALL"))
 
 
-def add_dns_rules(container: Container, netns: Path, layers: Sequence[Path]) -> None:
-    """Add the rules, unless they exist. ``layers`` are the container's files, topmost first. Raises OSError."""
+def add_dns_rules(container: Container, netns: Path, program: str) -> None:
+    """Add the rules, unless they exist. ``program`` is the file that its ``iptables`` links to. Raises OSError."""
     writers = [xtables.add_nftables_rules]
     # Only if necessary: programs that can use both variants take a legacy table as a request to use that one.
-    if _find_iptables(container, layers) in LEGACY_PROGRAMS:
+    if program in LEGACY_PROGRAMS:
         writers.append(xtables.add_legacy_rules)
     with netns.open("rb") as namespace, entered(namespace.fileno()):
         for add_rules in writers:
@@ -65,14 +61,3 @@ def add_dns_rules(container: Container, netns: Path, layers: Sequence[Path]) -> 
             except OSError as err:
                 if err.errno != errno.EEXIST:
                     log.warning("cannot add iptables rules", extra={"container": container.name, "cause": str(err)})
-
-
-def _find_iptables(container: Container, layers: Sequence[Path]) -> str:
-    """The name of the file that the command ``iptables`` runs; empty if there is none."""
-    variables = dict(entry.partition("=")[::2] for entry in container.config["Env"] or ())
-    for directory in (*variables.get("PATH", "").split(":"), *SYSTEM_PATH):
-        fd = open_in_layers(layers, f"{directory.strip('/')}/iptables")
-        if fd >= 0:
-            with Held(fd):
-                return Path(f"/proc/self/fd/{fd}").readlink().name
-    return ""

@@ -36,6 +36,7 @@ from knarr.cri_runtime.engine.networks.definition import (
     Network,
 )
 from knarr.cri_runtime.engine.networks.member import Member
+from knarr.cri_runtime.engine.programs import find_program
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.pod.files import LOCALHOST
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
@@ -229,9 +230,8 @@ class Networks:
         from knarr.cri_runtime.engine.networks import iptables
 
         if iptables.can_read_rules(container):
-            layout = await self._runtime.layout(container.cri_id)
-            layers = [Path(layer) for layer in (layout.upper_dir, *layout.lower_dirs)]
-            await in_thread(iptables.add_dns_rules, container, netns, layers)
+            program = await find_program(self._runtime, container, "iptables")
+            await in_thread(iptables.add_dns_rules, container, netns, program)
 
     def _choose_ports(self, container: Container, gateway: Network | None) -> None:
         requested = ports.requested_ports(

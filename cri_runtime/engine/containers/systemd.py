@@ -1,0 +1,25 @@
+"""Refuses to start systemd where it would exit at once, with status 255 and, without a terminal, with no message."""
+
+from pathlib import PurePosixPath
+
+from knarr.cri_runtime.cgroups.detect import detect
+from knarr.cri_runtime.engine.errors import EngineError
+from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.programs import find_program
+from knarr.cri_runtime.engine.runtime import Runtime
+
+NAMES = ("init", "systemd")
+QUERIES = ("--version", "--help", "-h", "--test", "--dump-configuration-items")
+"""With these arguments, systemd only prints something."""
+
+
+async def check_cgroups(runtime: Runtime, container: Container) -> None:
+    """Raise EngineError if the container boots systemd, and the engine has no cgroups."""
+    command, *arguments = container.command
+    if PurePosixPath(command).name not in NAMES or any(argument in QUERIES for argument in arguments):
+        return
+    if detect().version == "none" and await find_program(runtime, container, command) == "systemd":
+        raise EngineError(
+            f"{command} is systemd, which must create cgroups, but this engine has none: without root, the host needs "
+            "cgroup v2, and your login needs systemd's user service. Check both with 'ctl doctor', or run knarr as root"
+        )
