@@ -35,7 +35,7 @@ exec sleep 6000
 
 def output(container, *command):
     code, text = container.exec_run(list(command))
-    assert code == 0, text
+    assert code == 0, (text, container.logs())
     return text.decode().strip()
 
 
@@ -181,7 +181,8 @@ def test_systemd_in_a_container(client, host_programs):
 def test_dockerd_in_a_container(client, host_programs):
     script = """cd /sys/fs/cgroup; mkdir init
         until xargs -rn1 <cgroup.procs >init/cgroup.procs; echo +cpu +memory +pids >cgroup.subtree_control; do :; done
-        exec dockerd --iptables=false --bridge=none --storage-driver=vfs"""
+        containerd & until ctr version; do sleep 1; done  # dockerd would wait only 15 seconds for its own
+        exec dockerd --containerd=/run/containerd/containerd.sock --iptables=false --bridge=none --storage-driver=vfs"""
     container = client.containers.run(
         command=["sh", "-c", script], healthcheck=check("test", "-S", "/var/run/docker.sock"), **host_programs
     )
