@@ -3,12 +3,12 @@
 The file has the structure of a kubeconfig (clusters, users, contexts), and may be shared with kubectl.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
 
-from knarr.control.api.serialization.parsing import yaml_documents
+from knarr.control.api.serialization.parsing import ignore_warning, yaml_documents
 from knarr.control.client.kubeconfig import SECTIONS, mark_of, pem_file
 from knarr.formats.text import decode_text
 from knarr.rpc.tls import TLS
@@ -63,10 +63,13 @@ class Target(NamedTuple):
     act_as: ActAs = ActAs()
 
 
-def read_config(path: Path) -> dict[str, Any]:
-    """Read a whole config file, which may be empty, as for kubectl. Raises ConfigError, DecodeError, OSError."""
+def read_config(path: Path, warn: Callable[[str], object] = ignore_warning) -> dict[str, Any]:
+    """Read a whole config file, which may be empty, as for kubectl. Raises ConfigError, DecodeError, OSError.
+
+    ``warn`` is called for each value that is lost, such as that of a repeated key.
+    """
     try:
-        documents = yaml_documents(decode_text(read_file(path))) or [{}]
+        documents = yaml_documents(decode_text(read_file(path)), warn=warn) or [{}]
     except UnicodeDecodeError as err:
         raise ConfigError(f"{path} is not UTF-8 text: save it in that encoding") from err
     if (

@@ -74,7 +74,10 @@ def _resolve_as_go() -> None:
         first: [pair for pair in pairs if pair[0] not in dropped_tags]
         for first, pairs in _Dumper.yaml_implicit_resolvers.items()
     }
-    number = r"(\.[0-9_]+|[0-9][0-9_]*(\.[0-9_]*)?)([eE][-+]?[0-9]+)?|0o[0-7_]+|[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?"
+    number = (
+        r"(\.[0-9_]+|[0-9][0-9_]*(\.[0-9_]*)?)([eE][-+]?[0-9]+)?|0[oO][0-7_]+|0X[0-9a-fA-F_]+|0B[01_]+"
+        r"|[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?"
+    )
     _Dumper.add_implicit_resolver("tag:yaml.org,2002:float", re.compile(f"^[-+]?({number})$"), list("-+.0123456789"))
     _Dumper.add_implicit_resolver(
         "tag:yaml.org,2002:timestamp", re.compile(r"^[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}$"), list("0123456789")

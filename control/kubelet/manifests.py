@@ -4,7 +4,8 @@ Source: Kubernetes' task "Create static Pods".
 """
 
 import hashlib
-from collections.abc import Iterator
+import logging
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from knarr.control.api.defaults import set_defaults
@@ -17,6 +18,8 @@ from knarr.control.api.validation import validate
 from knarr.control.kubelet.storage.projection import objects_of_variables, objects_of_volumes
 from knarr.formats.text import decode_text
 from knarr.protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
 
 
 class BadManifest(Exception):
@@ -33,19 +36,23 @@ def manifests(source: Path) -> Iterator[Path]:
 
 def read(path: Path, node: str) -> core.Pod:
     """The pod that a file describes. Raises BadManifest, OSError."""
+
+    def warn(message: str) -> None:
+        log.warning("a static pod's manifest loses a value", extra={"path": str(path), "cause": message})
+
     try:
-        return static_pod(decode_text(path.read_bytes()), str(path), node)
+        return static_pod(decode_text(path.read_bytes()), str(path), node, warn)
     except (DecodeError, UnicodeDecodeError) as err:
         raise BadManifest(str(err)) from err
 
 
-def static_pod(text: str, path: str, node: str) -> core.Pod:
+def static_pod(text: str, path: str, node: str, warn: Callable[[str], None] | None = None) -> core.Pod:
     """The pod of a manifest, as the kubelet of ``node`` runs it. Raises BadManifest, DecodeError.
 
     Its uid is a hash of the manifest, so a restarted kubelet finds its containers again, and a changed manifest is
     another pod.
     """
-    documents = yaml_documents(text)
+    documents = yaml_documents(text, warn=warn)
     if len(documents) != 1:
         raise BadManifest(f"it has {len(documents)} documents: write one pod per file")
     pod: core.Pod = from_json(documents[0], core.Pod)

@@ -79,12 +79,9 @@ def _specs(directories: Iterable[Path]) -> Iterator[Mapping[str, Any]]:
 def _parse(path: Path) -> Any:
     if path.suffix == ".json":
         return json.loads(path.read_text())
-    import yaml
+    from knarr.formats import yaml_reader
 
-    try:
-        return yaml.safe_load(path.read_text())
-    except yaml.YAMLError as err:
-        raise ValueError(str(err)) from err
+    return next(iter(yaml_reader.load(path.read_text(), yaml_reader.KUBERNETES)), None)
 
 
 def _find(name: str, specs: Sequence[Mapping[str, Any]], field: str) -> tuple[int, Mapping[str, Any]]:

@@ -249,8 +249,17 @@ def other_state_dir(context: "GlobalFlags") -> str:
 
 
 def _source(path: Path, name: str) -> Source:
-    config = read_config(path)
+    config = _read_config(path)
     return Source((path,), config, name or str(config.get("current-context") or ""))
+
+
+def _read_config(path: Path) -> dict[str, Any]:
+    def warn(message: str) -> None:
+        from knarr.ctl.lib.console.text_files import warn_about
+
+        warn_about(path)(message)
+
+    return read_config(path, warn)
 
 
 def kubeconfig_env_files() -> list[Path]:
@@ -267,7 +276,7 @@ def _merged_source(files: Sequence[Path], name: str) -> Source:
     configs = []
     for path in files:
         try:
-            configs.append((path, read_config(path)))
+            configs.append((path, _read_config(path)))
         except FileNotFoundError:
             pass
         except (OSError, ValueError) as err:

@@ -7,7 +7,7 @@ import json
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,8 +15,11 @@ from typing import Any
 import yaml
 
 from knarr.control.client.kubeconfig import SECTIONS, entries, merge
+from knarr.ctl.lib.console.text_files import warn_about
 from knarr.ctl.lib.errors import CtlError
+from knarr.formats import yaml_reader
 from knarr.formats.text import decode_text
+from knarr.formats.yaml_reader.scalars import quote_as_go
 from knarr.storage.files import make_directory, replacing
 from knarr.storage.user_files import is_pipe, read_file
 
@@ -29,11 +32,7 @@ LOCK_RETRY_S = 0.05
 class RawScalar(str):
     """A scalar that keeps its source form: ``0755`` is not 493, and a quoted ``"true"`` is not true."""
 
-    node: yaml.ScalarNode
-
-
-class _Loader(yaml.SafeLoader):
-    """Reads every scalar as :class:`RawScalar`."""
+    node: yaml_reader.Node
 
 
 class _Dumper(yaml.SafeDumper):
@@ -44,34 +43,50 @@ class _Dumper(yaml.SafeDumper):
         return True
 
 
-def _construct_raw(loader: yaml.SafeLoader, node: yaml.ScalarNode) -> RawScalar | None:
-    if node.tag == "tag:yaml.org,2002:null":
+def _represent_raw(dumper: _Dumper, scalar: RawScalar) -> yaml.ScalarNode:
+    node = scalar.node
+    # The library omits a tag if it would infer the same one from the text and its quotes.
+    implied: str = dumper.resolve(yaml.ScalarNode, node.text, (not node.style, True))  # type: ignore[no-untyped-call]
+    return yaml.ScalarNode(node.tag or implied, node.text, style=node.style or None)
+
+
+_Dumper.add_representer(RawScalar, _represent_raw)
+quote_as_go(_Dumper)
+
+
+def parse(text: str, warn: yaml_reader.Warn | None = None) -> Config:
+    """Parse a config, preserving the source form of its scalars. Raises ValueError."""
+    if _is_json(text):
+        documents = [json.loads(text)]
+    else:
+        nodes = yaml_reader.compose(text, yaml_reader.KUBERNETES, warn)
+        documents = [_to_raw(node) for node in nodes if node.value is not None]
+    if len(documents) > 1:
+        raise ValueError("it has several documents, of which kubectl reads only the first")
+    config = documents[0] if documents else {}
+    if not isinstance(config, dict):
+        raise ValueError("it has no clusters, users and contexts")
+    return config
+
+
+def _is_json(text: str) -> bool:
+    """YAML may begin with a brace too."""
+    try:
+        return isinstance(json.loads(text), dict)
+    except ValueError:
+        return False
+
+
+def _to_raw(node: yaml_reader.Node) -> Any:
+    if isinstance(node.value, dict):
+        return {_to_raw(member.key): _to_raw(member.value) for member in node.value.values()}
+    if isinstance(node.value, list):
+        return [_to_raw(item) for item in node.value]
+    if node.value is None:
         return None
-    scalar = RawScalar(node.value)
+    scalar = RawScalar(node.text)
     scalar.node = node
     return scalar
-
-
-for _kind in ("str", "int", "float", "bool", "null", "timestamp", "binary"):
-    _Loader.add_constructor(f"tag:yaml.org,2002:{_kind}", _construct_raw)
-_Dumper.add_representer(RawScalar, lambda dumper, value: value.node)
-
-
-def parse(text: str) -> Config:
-    """Parse a config, preserving the source form of its scalars. Raises ValueError."""
-    if text.lstrip().startswith("{"):
-        config = json.loads(text)
-    else:
-        try:
-            config = yaml.load(text, _Loader)
-        except yaml.YAMLError as err:
-            # The error's own text quotes the line, which may have a token.
-            mark = getattr(err, "problem_mark", None)
-            where = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
-            raise ValueError(f"{where}{getattr(err, 'problem', '') or 'it is not valid YAML'}") from None
-    if not isinstance(config or {}, dict):
-        raise ValueError("it has no clusters, users and contexts")
-    return config or {}
 
 
 def render(config: Config, as_json: bool = False) -> str:
@@ -87,19 +102,25 @@ def change(path: Path, edit: Callable[[Config], None]) -> None:
     A symlink is preserved, and the file keeps its mode and owner; a new file is readable only by its owner.
     """
     _require_regular(path)
+    named = path.parent.resolve() / path.name
     path = path.resolve()
     make_directory(path.parent)
-    with _locked(path):
+    with ExitStack() as locks:
+        # kubectl and kind lock the name that they are given, which may be a link's or its target's. A link may be in
+        # a directory where nobody can take a lock.
+        if named != path and os.access(named.parent, os.W_OK):
+            locks.enter_context(_locked(named))
+        locks.enter_context(_locked(path))
         try:
             text = decode_text(read_file(path))
         except FileNotFoundError:
             text = ""
         try:
-            config = parse(text)
+            config = parse(text, warn_about(path))
             edit(config)
         except (ValueError, TypeError, AttributeError, LookupError) as err:
             raise CtlError(f"{path} is not a valid kubeconfig: {err}") from err
-        changed = render(config, as_json=text.lstrip().startswith("{"))
+        changed = render(config, as_json=_is_json(text))
         if changed != text:
             _replace(path, changed)
 
@@ -114,7 +135,7 @@ def change_merged(files: Sequence[Path], edit: Callable[[Config], None]) -> Path
         return existing[0]
     for path in filter(is_pipe, existing):  # the command has already drained it
         _require_regular(path)
-    configs = {path: parse(decode_text(read_file(path))) for path in existing}
+    configs = {path: parse(decode_text(read_file(path)), warn_about(path)) for path in existing}
     before, after = merge([*configs.items()]), merge([*configs.items()])
     edit(after)
     for section in SECTIONS:

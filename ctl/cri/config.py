@@ -6,7 +6,7 @@ import uuid
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from knarr.ctl.lib.console.text_files import text_of
+from knarr.ctl.lib.console.text_files import text_of, warn_about
 from knarr.ctl.lib.errors import CtlError
 from knarr.storage.user_files import read_file
 
@@ -44,15 +44,18 @@ def load_container_config(path: Path) -> "ContainerConfig":
 
 
 def _load(path: Path, message: ConfigT) -> ConfigT:
-    import yaml
     from google.protobuf.json_format import ParseDict, ParseError
 
+    from knarr.control.api.serialization.errors import DecodeError
+    from knarr.control.api.serialization.parsing import yaml_documents
+
     try:
-        data = yaml.safe_load(text_of(str(path), read_file(path)))  # JSON is YAML
+        documents = yaml_documents(text_of(str(path), read_file(path)), warn=warn_about(path))
     except FileNotFoundError:
         raise CtlError(f"config at {path} not found") from None
-    except yaml.YAMLError as err:
-        raise CtlError(f"{path} is neither JSON nor YAML: {' '.join(str(err).split())}") from err
+    except DecodeError as err:
+        raise CtlError(f"{path} is neither JSON nor YAML: {err}") from err
+    data = documents[0] if len(documents) == 1 else None
     if not isinstance(data, dict):
         raise CtlError(f"{path} does not contain a {message.DESCRIPTOR.name}: expected an object")
     for unknown in unknown_fields(data, message.DESCRIPTOR):

@@ -48,15 +48,23 @@ KEYS = {field.name.replace("_", "-"): field.name for field in fields(Settings)}
 
 def read(path: Path) -> Settings:
     """Read a settings file. Raises CtlError with path and key, and FileNotFoundError."""
-    import yaml
+    from knarr.ctl.lib.console.text_files import warn_about
+    from knarr.formats import yaml_reader
+
+    def as_text(node: yaml_reader.Node, data: object) -> object:
+        return node.text if node.is_scalar else data
 
     try:
-        data = yaml.load(decode_text(read_file(path)), yaml.BaseLoader)  # keep every value as text
+        documents = yaml_reader.load(
+            decode_text(read_file(path)), yaml_reader.GO_YAML_3, warn_about(path), convert=as_text
+        )
     except FileNotFoundError:
         raise
-    except (OSError, UnicodeDecodeError, yaml.YAMLError) as err:
-        raise CtlError(f"{path}: {' '.join(str(err).split())}") from err
-    return parse(data, path)
+    except (OSError, ValueError) as err:
+        raise CtlError(f"{path}: {err}") from err
+    if len(documents) > 1:
+        raise CtlError(f"{path} has more than one document")
+    return parse(documents[0] if documents else None, path)
 
 
 def parse(data: object, path: Path) -> Settings:

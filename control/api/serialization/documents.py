@@ -1,5 +1,6 @@
-"""Convert manifests (YAML or JSON text) to objects and back. Duplicate keys are errors."""
+"""Convert manifests (YAML or JSON text) to objects and back."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -46,8 +47,6 @@ def _as_json(data: Any) -> Any:
         return {str(key).lower() if isinstance(key, bool) else str(key): _as_json(item) for key, item in data.items()}
     if isinstance(data, list):
         return [_as_json(item) for item in data]
-    if isinstance(data, bytes):
-        return data.decode(errors="replace")
     return int(data) if isinstance(data, float) and data.is_integer() else data
 
 
@@ -67,13 +66,19 @@ def from_yaml_documents(text: str, doubtful: list[str] | None = None) -> list[An
     return [manifest.obj for manifest in parse_manifests(text, doubtful)]
 
 
-def parse_manifests(text: str, ambiguous: list[str] | None = None) -> list[Manifest]:
+def parse_manifests(
+    text: str, ambiguous: list[str] | None = None, warn: Callable[[str], object] | None = None
+) -> list[Manifest]:
     """The objects in YAML or JSON text. A ``kind: List`` is replaced by its items.
 
-    ``ambiguous`` receives a warning for each unknown or duplicate field; without it they are errors. Raises DecodeError
-    with the errors of all documents. If there are several documents, each path begins with ``document N:``.
+    ``ambiguous`` receives a warning for each unknown field, and ``warn`` is that of ``yaml_documents``; it defaults to
+    adding to ``ambiguous``. Without them, such input is an error. Raises DecodeError with the errors of all documents.
+    If there are several documents, each path begins with ``document N:``.
     """
-    documents = [item for data in yaml_documents(text, ambiguous) for item in _flatten(data)]
+    if not text.endswith("\n"):
+        text += "\n"  # kubectl reads whole lines, so a block at the end of a file keeps its line break
+    documents = yaml_documents(text, ambiguous if warn is None else None, warn)
+    documents = [item for data in documents for item in _flatten(data)]
     manifests, errors = [], []
     typed = typed_in(text)
     for number, data in enumerate(documents, 1):

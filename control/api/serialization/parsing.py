@@ -1,4 +1,4 @@
-"""Parse JSON and YAML text to plain data. Duplicate keys are errors.
+"""Parse JSON and YAML text to plain data.
 
 Every command reads its config with this module, so it imports neither the kinds nor their codecs.
 """
@@ -19,22 +19,34 @@ _SEPARATORS = re.compile(r"(?:\s+|---(?=\s|$))*")
 """The separators that are allowed between JSON documents."""
 
 
-def yaml_documents(text: str, duplicates: list[str] | None = None) -> list[JSON]:
+def yaml_documents(
+    text: str, duplicates: list[str] | None = None, warn: Callable[[str], object] | None = None
+) -> list[JSON]:
     """The documents of YAML (or JSON) text as plain data, without empty ones. Raises DecodeError with the line.
 
-    JSON documents may follow one another without a separator, as some programs write them. ``duplicates`` is as for
-    ``parse_json``, with the lines.
+    JSON documents may follow one another without a separator, as some programs write them. ``warn`` is called for
+    input that loses a value, such as a duplicate key. ``duplicates`` is as for ``parse_json``, with the lines, and
+    accepts the rest of such input silently. Without either, that input is an error.
     """
     if text.lstrip().startswith("{"):
         try:
             if (documents := _json_documents(text)) is not None:
                 return documents
         except DecodeError:
-            if duplicates is None:
+            if duplicates is None and warn is None:
                 raise
-    from knarr.control.api.serialization import yaml_io
+    from knarr.formats import yaml_reader
 
-    return yaml_io.load(text, duplicates=duplicates)
+    if duplicates is not None:
+        warn = warn or ignore_warning
+    try:
+        return yaml_reader.load(text, yaml_reader.KUBERNETES, warn, duplicates)
+    except yaml_reader.YamlError as err:
+        raise DecodeError([(err.key, err.message)]) from err
+
+
+def ignore_warning(message: str) -> None:
+    """The ``warn`` for text that is read again later, or by a program that reports on it."""
 
 
 def _json_documents(text: str) -> list[JSON] | None:

@@ -5,6 +5,7 @@ may come from another node.
 """
 
 import argparse
+import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -16,6 +17,8 @@ from knarr.control.api.serialization.documents import yaml_documents
 from knarr.control.kubelet.config.thresholds import SettingError, Threshold, parse_thresholds
 from knarr.formats.text import decode_text
 from knarr.formats.units import duration_s
+
+log = logging.getLogger(__name__)
 
 API_VERSION, KIND = "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration"
 EVICTION_HARD = {
@@ -313,8 +316,12 @@ def _file(args: argparse.Namespace) -> dict[str, Any]:
 
 def parse_configuration(text: str, name: str = "the configuration") -> dict[str, Any]:
     """The fields of a KubeletConfiguration in YAML or JSON. Raises SettingError."""
+
+    def warn(message: str) -> None:
+        log.warning("the configuration loses a value", extra={"path": name, "cause": message})
+
     try:
-        documents = yaml_documents(text)
+        documents = yaml_documents(text, warn=warn)
     except DecodeError as err:
         raise SettingError(f"{name}: {err}") from err
     if not documents:

@@ -119,7 +119,7 @@ def create_cluster(
 
     output = lifecycle.Output(_info, _info if context.of_kind.get("verbosity") else lambda line: None)
     with _failing_as("failed to create cluster"):
-        requested = config.parse(_read_config(file)) if file else config.Config()
+        requested = config.parse(_read_config(file), output.warn) if file else config.Config()
         config.complete(requested, _requested_name(name), image)
         lifecycle.create(requested, kubeconfig, retain, output)
     context_name = contexts.name_of(requested.name)

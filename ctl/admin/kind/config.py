@@ -4,6 +4,7 @@ It accepts and rejects what kind does: unknown keys are errors, and any scalar m
 The fields have the names of the keys, so that the classes are also the schema.
 """
 
+import math
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field, is_dataclass
@@ -11,15 +12,13 @@ from ipaddress import ip_address, ip_network
 from itertools import combinations
 from typing import Any, get_args, get_origin, get_type_hints
 
-import yaml
-
 from knarr.ctl.lib.errors import CtlError
+from knarr.formats import yaml_reader
+from knarr.formats.yaml_reader.scalars import WORD_BOOLEANS
 
 API_VERSION = "kind.x-k8s.io/v1alpha4"
 CONTROL_PLANE, WORKER = "control-plane", "worker"
 NAME = r"^[a-z0-9.-]+$"
-TRUE = ("true", "True", "TRUE", "y", "Y", "yes", "Yes", "YES", "on", "On", "ON")
-FALSE = ("false", "False", "FALSE", "n", "N", "no", "No", "NO", "off", "Off", "OFF")
 
 
 @dataclass
@@ -97,18 +96,19 @@ class Config:
     containerdConfigPatchesJSON6902: list[str] = field(default_factory=list)
 
 
-def parse(text: str) -> Config:
+def parse(text: str, warn: yaml_reader.Warn) -> Config:
     """The first document of a file. Raises CtlError."""
     try:
-        document = next(yaml.compose_all(text, yaml.SafeLoader), None)
-        header = _members(document, "") if isinstance(document, yaml.MappingNode) else {}
+        document = yaml_reader.compose_first(text, yaml_reader.GO_YAML_3, warn)
+        members = document.value if document is not None and isinstance(document.value, dict) else {}
+        header = {key: member.value for key, member in members.items()}
         version, kind = (_decode(header.get(key), str, key) for key in ("apiVersion", "kind"))
         if version != API_VERSION:
             raise CtlError(f"unknown apiVersion: {version} (use {API_VERSION})")
         if kind != "Cluster":
             raise CtlError(f"unknown kind {kind} for apiVersion: {version} (use Cluster)")
         config: Config = _decode(document, Config, "")
-    except (yaml.YAMLError, ValueError, RecursionError) as err:
+    except ValueError as err:
         raise CtlError(f"unable to decode config: {err}") from err
     return config
 
@@ -124,62 +124,42 @@ def complete(config: Config, name: str, image: str) -> None:
         raise CtlError("; ".join(problems))
 
 
-def _decode(node: yaml.Node | None, kind: Any, path: str) -> Any:
+def _decode(node: yaml_reader.Node | None, kind: Any, path: str) -> Any:
     """The value of type ``kind`` at ``path``. Raises ValueError."""
     origin = get_origin(kind) or kind
-    if node is None or _is_null(node):
+    if node is None or node.value is None:
         return origin()
-    if is_dataclass(kind) and isinstance(node, yaml.MappingNode):
-        return _decode_fields(node, kind, path)
-    if origin is dict and isinstance(node, yaml.MappingNode):
-        return {key: _decode(item, get_args(kind)[1], f"{path}.{key}") for key, item in _members(node, path).items()}
-    if origin is list and isinstance(node, yaml.SequenceNode):
-        items = (item for item in node.value if not _is_null(item))
+    value = node.value
+    if is_dataclass(kind) and isinstance(value, dict):
+        return _decode_fields(value, kind, path)
+    if origin is dict and isinstance(value, dict):
+        return {key: _decode(member.value, get_args(kind)[1], f"{path}.{key}") for key, member in value.items()}
+    if origin is list and isinstance(value, list):
+        items = (item for item in value if item.value is not None)
         return [_decode(item, get_args(kind)[0], f"{path}[{index}]") for index, item in enumerate(items)]
-    if isinstance(node, yaml.ScalarNode):
-        if kind is str:
-            return node.value
-        is_quoted_literal = node.style is not None and node.value.lower() in ("true", "false")
-        if kind is bool and node.value in TRUE + FALSE and not is_quoted_literal:
-            return node.value in TRUE
-        if kind is int and node.tag.endswith((":int", ":float")) and ":" not in node.value:
-            return int(yaml.safe_load(node.value))
+    if kind is str and node.is_scalar:
+        return value if isinstance(value, str) else node.text
+    if kind is bool and isinstance(value, bool):
+        return value
+    if kind is bool and node.text in WORD_BOOLEANS:  # where a boolean is expected, even a quoted "yes" is one
+        return WORD_BOOLEANS[node.text]
+    if kind is int and isinstance(value, (int, float)) and not isinstance(value, bool) and math.isfinite(value):
+        return int(value)
     expected = {str: "a string", bool: "true or false", int: "a number", list: "a list"}.get(origin, "a mapping")
-    raise ValueError(f"line {node.start_mark.line + 1}: {path} must be {expected}")
+    raise ValueError(f"line {node.line}: {path} must be {expected}")
 
 
-def _decode_fields(node: yaml.MappingNode, kind: Any, path: str) -> Any:
+def _decode_fields(members: dict[str, yaml_reader.Member], kind: Any, path: str) -> Any:
     types = get_type_hints(kind)
     values = {}
-    for key, item in _members(node, path).items():
+    for key, member in members.items():
         if key not in types:
-            line = item.start_mark.line + 1
             where = path or "the config"
-            raise ValueError(f"line {line}: field {key} not found in {where}, which may have {', '.join(types)}")
-        values[key] = _decode(item, types[key], f"{path}.{key}".lstrip("."))
+            raise ValueError(
+                f"line {member.key.line}: field {key} not found in {where}, which may have {', '.join(types)}"
+            )
+        values[key] = _decode(member.value, types[key], f"{path}.{key}".lstrip("."))
     return kind(**values)
-
-
-def _members(node: yaml.MappingNode, path: str) -> dict[str, yaml.Node]:
-    """The values of a mapping by key, with those that ``<<`` merges into it. Raises ValueError, YAMLError."""
-    own: dict[str, yaml.Node] = {}
-    merged: dict[str, yaml.Node] = {}
-    for key, value in node.value:
-        name = _decode(key, str, f"a key of {path or 'the config'}")
-        if key.tag.endswith(":merge"):
-            for source in value.value if isinstance(value, yaml.SequenceNode) else [value]:
-                if not isinstance(source, yaml.MappingNode):
-                    raise ValueError(f"line {key.start_mark.line + 1}: the value of << must be a mapping")
-                merged = _members(source, path) | merged
-        elif name in own:
-            raise ValueError(f'line {key.start_mark.line + 1}: the key "{name}" is already defined')
-        else:
-            own[name] = value
-    return merged | own
-
-
-def _is_null(node: yaml.Node) -> bool:
-    return node.tag.endswith(":null")
 
 
 def _problems(config: Config) -> Iterator[str]:

@@ -3,18 +3,21 @@
 Each reader takes the keys that it supports out of a patch. All that remain are reported.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import PurePosixPath
 from typing import Any
 
-import yaml
-
+from knarr.control.api.serialization.errors import DecodeError
+from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.control.kubelet.config.settings import TABLE
 from knarr.ctl.admin.kind.config import JsonPatch
 from knarr.ctl.lib.errors import CtlError
 
 Document = dict[str, Any]
+Warn = Callable[[str, str], None]
+"""Reports a key of the configuration, and what is lost of its value."""
 
 PROGRAMS = {
     "apiServer": "kube-apiserver",
@@ -60,27 +63,27 @@ class ClusterRequests:
     names: list[str] = field(default_factory=list)
 
 
-def read_patches(prefix: str, texts: Sequence[str], json_patches: Sequence[JsonPatch]) -> list[Patch]:
+def read_patches(prefix: str, texts: Sequence[str], json_patches: Sequence[JsonPatch], warn: Warn) -> list[Patch]:
     """The patches of the cluster or of one node, whose keys begin with ``prefix``. Raises CtlError."""
     patches = []
     for index, text in enumerate(texts):
         key = f"{prefix}kubeadmConfigPatches[{index}]"
-        for body in _documents(key, text, dict):
+        for body in _documents(key, text, dict, warn):
             kind = str(body.pop("kind", ""))
             body.pop("apiVersion", None)
             body.pop("metadata", None)
             patches.append(Patch(key, kind, body))
     for index, patch in enumerate(json_patches):
         key = f"{prefix}kubeadmConfigPatchesJSON6902[{index}]"
-        for operations in _documents(key, patch.patch, list):
+        for operations in _documents(key, patch.patch, list, warn):
             patches += [Patch(key, patch.kind, _as_merge_patch(key, operation)) for operation in operations]
     return patches
 
 
-def _documents(key: str, text: str, expected: type) -> list[Any]:
+def _documents(key: str, text: str, expected: type, warn: Warn) -> list[Any]:
     try:
-        documents = [document for document in yaml.safe_load_all(text) if document is not None]
-    except yaml.YAMLError as err:
+        documents = yaml_documents(text, warn=partial(warn, key))
+    except DecodeError as err:
         raise CtlError(f"{key} is not valid YAML: {err}") from err
     if not all(isinstance(document, expected) for document in documents):
         raise CtlError(f"{key} must be a YAML {'mapping' if expected is dict else 'list'}")

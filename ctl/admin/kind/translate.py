@@ -191,8 +191,9 @@ class _Translation:
 
     def _read_patches(self, node: Node, key: str, is_first: bool) -> kubeadm.NodeRequests:
         """Read the patches of the cluster, and then those of the node."""
-        shared = kubeadm.read_patches("", self._config.kubeadmConfigPatches, self._config.kubeadmConfigPatchesJSON6902)
-        own = kubeadm.read_patches(f"{key}.", node.kubeadmConfigPatches, node.kubeadmConfigPatchesJSON6902)
+        config = self._config
+        shared = kubeadm.read_patches("", config.kubeadmConfigPatches, config.kubeadmConfigPatchesJSON6902, self._warn)
+        own = kubeadm.read_patches(f"{key}.", node.kubeadmConfigPatches, node.kubeadmConfigPatchesJSON6902, self._warn)
         other_kinds = ("JoinConfiguration",) if is_first else ("InitConfiguration", "ClusterConfiguration")
         requests = kubeadm.NodeRequests()
         for patch in (*(patch for patch in shared if patch.kind not in other_kinds), *own):

@@ -21,7 +21,7 @@ from knarr.control.api.meta import condition_is
 from knarr.control.api.serialization.documents import Document, Manifest
 from knarr.control.client import Client
 from knarr.ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version, run_helm
-from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.console.text_files import read_text, warn_about
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.handed_files import require_small_chart, require_small_file
 from knarr.rpc.blocking_client import run_blocking
@@ -126,7 +126,7 @@ def preview(release: Release) -> Preview:
 def parse_objects(text: str) -> list[Document]:
     """The objects in helm's output, whose kinds need not be known. Raises DecodeError."""
     objects = []
-    for data in yaml_documents(text, []):
+    for data in yaml_documents(text, warn=warn_about("the chart's output")):
         is_list = isinstance(data, dict) and str(data.get("kind")).endswith("List") and "items" in data
         for item in filter(None, (data["items"] or ()) if is_list else [data]):
             fields = {"apiVersion": str, "kind": str, "metadata": dict}
@@ -196,4 +196,4 @@ def _chart_name(release: Release) -> str:
 
 
 def _name_in(metadata: str) -> str:
-    return str(yaml_documents(metadata)[0]["name"]).lower().replace("_", "-")
+    return str(yaml_documents(metadata, [])[0]["name"]).lower().replace("_", "-")

@@ -13,8 +13,9 @@ from knarr.control.api.codec import DecodeError, from_json, yaml_documents
 from knarr.control.api.groups.addons import INSTALL_HINT
 from knarr.control.api.kinds import define
 from knarr.control.api.serialization.documents import Manifest, parse_manifests
+from knarr.control.api.serialization.parsing import ignore_warning
 from knarr.ctl.client.objects.definitions import DEFINITION
-from knarr.ctl.lib.console.text_files import SUFFIXES, download, read_stdin, read_text, text_of
+from knarr.ctl.lib.console.text_files import SUFFIXES, download, read_stdin, read_text, text_of, warn_about
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize import NAMES as KUSTOMIZATIONS
 from knarr.ctl.lib.parsing import cli
@@ -70,8 +71,8 @@ def read_manifests(
 ) -> list[Manifest]:
     """All objects in ``files`` (``-`` is stdin), in order. ``recursive``: also those in subdirectories.
 
-    ``validation``: the value of ``--validate``, which controls unknown and duplicate fields. ``selector``:
-    return only the objects whose labels in the file match it. ``sources`` receives the local files and directories
+    ``validation``: the value of ``--validate``, which controls unknown fields. ``selector``: return
+    only the objects whose labels in the file match it. ``sources`` receives the local files and directories
     that are read.
 
     Raises CtlError, which names file and field, also if there is no object at all.
@@ -139,7 +140,7 @@ def _is_manifest(path: Path) -> bool:
 def _parse(name: str, text: str, validation: str) -> list[Manifest]:
     warnings: list[str] | None = None if validation == "strict" else []
     try:
-        manifests = parse_manifests(text, warnings)
+        manifests = parse_manifests(text, warnings, ignore_warning if validation == "ignore" else warn_about(name))
         if warnings and validation == "warn":
             for warning in warnings:
                 cli.echo(f"Warning: {warning}", err=True)
@@ -160,7 +161,7 @@ def _register_custom_kinds(text: str) -> None:
     from knarr.control.api.defaults import set_defaults
     from knarr.control.api.validation import validate
 
-    documents = list(yaml_documents(text))
+    documents = yaml_documents(text, warn=ignore_warning)
     for data in documents:  # the items of a List are appended during the loop
         if isinstance(data, dict) and str(data.get("kind")).endswith("List") and isinstance(data.get("items"), list):
             documents += data["items"]

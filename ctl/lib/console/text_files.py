@@ -1,10 +1,12 @@
 """Reads text files in any Unicode encoding, with or without a byte order mark, with any line endings; and URLs."""
 
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache, partial
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 from knarr.formats.text import decode_text
 from knarr.storage.user_files import BYTES_MAX, FileTooLarge, read_repeatably, read_stream
 
@@ -24,6 +26,17 @@ def read_text(path: Path, size_max: int | None = None) -> str:
         raise CtlError(str(err)) from err
     except OSError as err:
         raise CtlError(f"cannot read {path}: {err.strerror}") from err
+
+
+def warn_about(file: object) -> Callable[[str], None]:
+    """A function that prints a warning about the content of a file."""
+    return partial(_warn_once, str(file))
+
+
+@cache
+def _warn_once(file: str, message: str) -> None:
+    """A command may read a file several times."""
+    cli.echo(f"Warning: {file}: {message}", err=True)
 
 
 def read_stdin(size_max: int = BYTES_MAX) -> bytes:

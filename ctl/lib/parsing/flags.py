@@ -146,14 +146,14 @@ def _with_template(form: str, template: str) -> str:
 
 
 def validation(function: Function) -> Function:
-    """Add ``--validate``: what to do about fields that do not exist, or occur twice."""
+    """Add ``--validate``: what to do about fields that do not exist."""
     return cli.option(
         "--validate",
         type=_validation,
         default="strict",
         flag_value="strict",
         metavar="strict|warn|ignore",
-        help="Refuse manifests with unknown or duplicate fields (strict, the default), warn of them, or ignore them.",
+        help="Refuse manifests with unknown fields (strict, the default), warn of them, or ignore them.",
     )(function)
 
 

@@ -8,12 +8,10 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-import yaml
-
-from knarr.control.api.serialization import yaml_io
 from knarr.ctl.lib.console.text_files import read_stdin, read_text, text_of
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.interpolation import Warn, interpolate, parse_env_file
@@ -21,13 +19,14 @@ from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
 from knarr.ctl.projects.compose.merge import KeyPath, merge
 from knarr.ctl.projects.compose.project import RESOURCES, Project, apply_defaults, check, is_true
 from knarr.ctl.projects.compose.schema import FILE, Data, long_form, unknown_mount_options
+from knarr.formats import yaml_reader
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDES = tuple(f"{stem}.override.{suffix}" for stem in ("compose", "docker-compose") for suffix in ("yml", "yaml"))
 STDIN = Path("-")
 _READER = "reader"
 """The key under which an included service keeps the reader of its project, until its environment is read."""
-_BOOLEAN = "tag:yaml.org,2002:bool"
+_DIALECT = yaml_reader.GO_YAML_3._replace(tags=("!override", "!reset"))
 
 StandIn = Callable[[Path, str], Path]
 """Returns the file to read in place of a missing env file of a service, or of .env if the service's name is empty."""
@@ -54,22 +53,10 @@ class _Tagged:
     value: Any
 
 
-class _Yaml(yaml_io.Loader):
-    """Reads YAML as Compose does: ``yes``, ``no``, ``on`` and ``off`` are strings."""
-
-    yaml_implicit_resolvers = {  # noqa: RUF012 (the library's table)
-        first: [pair for pair in pairs if pair[0] != _BOOLEAN or first in "tTfF"]
-        for first, pairs in yaml_io.Loader.yaml_implicit_resolvers.items()
-    }
-
-    def construct_override(self, node: yaml.Node) -> _Tagged:
-        if isinstance(node, yaml.MappingNode):
-            return _Tagged(self.construct_mapping(node, deep=True))
-        return _Tagged(self.construct_sequence(node, deep=True) if isinstance(node, yaml.SequenceNode) else node.value)
-
-
-_Yaml.add_constructor("!override", _Yaml.construct_override)
-_Yaml.add_constructor("!reset", lambda loader, node: _Tagged(None))
+def _keep_tag(node: yaml_reader.Node, data: object) -> object:
+    if node.tag == "!reset":
+        return _Tagged(None)
+    return _Tagged(data) if node.tag == "!override" else data
 
 
 def load(
@@ -253,8 +240,12 @@ class _Reader:
             with _error_context(file):
                 self.budget.charge_file()
                 self.budget.charge(text)
-                documents += [(file, document) for document in yaml_io.load(text, _Yaml)]
+                loaded = yaml_reader.load(text, _DIALECT, partial(self._warn_about, file), convert=_keep_tag)
+                documents += [(file, document) for document in loaded]
         return documents or fail(f"{files[0]} is empty")
+
+    def _warn_about(self, file: Path, message: str) -> None:
+        self.warn(f"{file}: {message}")
 
     def merged(self, documents: Sequence[tuple[Path, Any]]) -> Data:
         """The documents as one model, with what they extend and include."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.api.serialization.parsing import yaml_documents
+from knarr.ctl.lib.console.text_files import warn_about
 from knarr.ctl.lib.errors import CtlError
 
 if TYPE_CHECKING:
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 def parse_patch(text: str, patch_type: str) -> Any:
     """Parse a patch in JSON or YAML. Raises CtlError if it does not fit its type."""
     try:
-        content = next(iter(yaml_documents(text)), None)
+        content = next(iter(yaml_documents(text, warn=warn_about("the patch"))), None)
     except DecodeError as err:
         raise CtlError(f"unable to parse {text!r}: {err}") from err
     expected = list if patch_type == "json" else dict

@@ -99,7 +99,7 @@ def test_the_same_configurations_are_valid(environment):
         text = yaml.safe_dump({"kind": "Cluster", "apiVersion": config.API_VERSION, **generate(rng, "config")})
         reference = run([shutil.which("kind")], ["create", "cluster", "--config=-"], environment, text).stderr
         try:
-            config.complete(config.parse(text), "", "")
+            config.complete(config.parse(text, print), "", "")
             error = ""
         except CtlError as err:
             error = str(err)

@@ -356,13 +356,31 @@ def test_several_files_are_merged_and_the_first_takes_precedence(files: Path, mo
     assert json.loads((files / "prod").read_text()) == config_of("prod.test:6443")
 
 
+@pytest.mark.parametrize("locked", ["link", "real"])
+def test_the_lock_of_a_link_and_that_of_its_target_are_respected(
+    locked: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("knarr.ctl.client.kubeconfig.LOCK_TIMEOUT_S", 0)
+    (tmp_path / "real").write_text("{contexts: [{name: a, context: {}}]}")
+    (tmp_path / "link").symlink_to("real")
+    (tmp_path / f"{locked}.lock").touch()
+    kubectl = [Path(sys.executable).with_name("kubectl"), "--kubeconfig", tmp_path / locked]
+    assert subprocess.run([*kubectl, "config", "use-context", "a"], capture_output=True, check=False).returncode
+    with pytest.raises(CtlError, match=f"remove .*{locked}.lock"):
+        change(tmp_path / "link", dict.clear)
+    (tmp_path / f"{locked}.lock").unlink()
+    change(tmp_path / "link", lambda config: config.update({"current-context": "a"}))
+    assert read_config(tmp_path / "real")["current-context"] == "a"
+    assert not list(tmp_path.glob("*.lock"))
+
+
 def test_a_user_who_may_not_read_the_clusters_config_uses_the_context_from_up(
     files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def read(path: Path) -> Any:
+    def read(path: Path, *warn: Any) -> Any:
         if path == files / "state/config":
             raise PermissionError(13, "Permission denied", str(path))
-        return read_config(path)
+        return read_config(path, *warn)
 
     monkeypatch.setattr("knarr.ctl.client.config_source.read_config", read)
     with pytest.raises(NoCluster, match=r"permission denied reading the config .*: run sudo"):

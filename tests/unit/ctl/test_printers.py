@@ -199,7 +199,7 @@ status:
 
 def test_a_node_with_unknown_status_is_not_ready(manifest: Manifest, now_s: float) -> None:
     node = manifest(
-        "apiVersion: v1\nkind: Node\nmetadata: {name: n}\nstatus: {conditions: [{type: Ready, status: Unknown}]}"
+        "apiVersion: v1\nkind: Node\nmetadata: {name: a}\nstatus: {conditions: [{type: Ready, status: Unknown}]}"
     )
     assert "NotReady" in table([node], now_s)
 

@@ -8,13 +8,11 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-import yaml
-
-from knarr.control.api.codec import DecodeError
-from knarr.control.api.serialization import yaml_io
+from knarr.control.api.serialization.parsing import ignore_warning
 from knarr.ctl.client.objects.manifests import HEAD_BYTES, has_objects
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError
+from knarr.formats import yaml_reader
 
 DEPTH_MAX = 5
 DIRECTORIES_MAX = 5000
@@ -31,16 +29,8 @@ _TOOL_VERSION = re.compile(
 """The apiVersion of files that look like Kubernetes objects, but configure a program."""
 _OBJECT_KEYS = {"apiVersion", "kind", "metadata", "spec"}
 COMPOSE_SECTIONS = {"services", "include", "volumes", "networks", "secrets", "configs"}
-
-
-class _AnyTags(yaml_io.Loader):
-    """Accepts the tags of other tools, such as Compose's ``!reset``."""
-
-    def construct_nothing(self, _node: yaml.Node) -> None:
-        """The values do not matter here."""
-
-
-_AnyTags.add_constructor(None, _AnyTags.construct_nothing)
+_ANY_PROGRAM = yaml_reader.GO_YAML_3._replace(last_key_wins=True)
+"""Accepts what any program accepts, since it is not yet known which one the file is for."""
 
 
 def project_files(root: Path) -> Iterator[Path]:
@@ -79,9 +69,8 @@ def peek_documents(path: Path, keyword: str = "") -> list[Any]:
         text = read_text(path, HEAD_BYTES)
         if not re.search(keyword, text):
             return []
-        documents = yaml_io.load(text, _AnyTags, [])
-        return [document for document in documents if document is not None]
-    except (CtlError, DecodeError, OSError):
+        return yaml_reader.load(text, _ANY_PROGRAM, ignore_warning)
+    except (CtlError, yaml_reader.YamlError, OSError):
         return []
 
 

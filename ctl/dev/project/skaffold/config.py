@@ -10,10 +10,6 @@ from os.path import relpath
 from pathlib import Path
 from typing import NamedTuple
 
-import yaml
-
-from knarr.control.api.codec import DecodeError
-from knarr.control.api.serialization import yaml_io
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.discovery.candidates import format_commands
 from knarr.ctl.dev.project.discovery.dockerfiles import base_name
@@ -32,26 +28,14 @@ from knarr.ctl.dev.project.skaffold.schema import (
     UnsupportedError,
     check,
 )
-from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.console.text_files import read_text, warn_about
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.printing.go_template import Fields, render
 from knarr.ctl.projects.compose.interpolation import parse_env_file
 from knarr.ctl.projects.progress import warn
+from knarr.formats import yaml_reader
 
 NAMES = ("skaffold.yaml", "skaffold.yml")
-
-
-class _Yaml(yaml_io.Loader):
-    """Keeps the text of numbers and booleans."""
-
-    def construct_with_text(self, node: yaml.ScalarNode) -> Scalar:
-        scalar = Scalar(node.value)
-        scalar.value = yaml_io.Loader.yaml_constructors[node.tag](self, node)
-        return scalar
-
-
-for _type in ("bool", "int", "float"):
-    _Yaml.add_constructor(f"tag:yaml.org,2002:{_type}", _Yaml.construct_with_text)
 
 
 @dataclass(frozen=True)
@@ -193,13 +177,23 @@ def _base_directory(file: Path, root: Path) -> Path:
 
 def _read_documents(file: Path) -> list[Document]:
     try:
-        loaded = yaml_io.load(read_text(file), _Yaml)
-        documents = [document for document in loaded if document is not None]
-    except DecodeError as err:
+        documents = yaml_reader.load(
+            read_text(file), yaml_reader.GO_YAML_3, warn_about(relpath(file)), convert=_keep_text
+        )
+    except yaml_reader.YamlError as err:
         fail(f"{relpath(file)}: {err}")
     if not documents or not all(_has_skaffold_version(document) for document in documents):
         fail(f"{relpath(file)}: each document needs an apiVersion such as skaffold/v4beta11")
     return [_without_anchors(document) for document in documents]
+
+
+def _keep_text(node: yaml_reader.Node, data: object) -> object:
+    """Keep the text of numbers and booleans."""
+    if not isinstance(data, int | float):
+        return data
+    scalar = Scalar(node.text)
+    scalar.value = data
+    return scalar
 
 
 def _has_skaffold_version(document: object) -> bool:

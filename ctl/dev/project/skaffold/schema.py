@@ -9,6 +9,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from knarr.ctl.lib.errors import CtlError, fail
+from knarr.formats.yaml_reader.scalars import WORD_BOOLEANS
 
 
 class UnsupportedError(CtlError):
@@ -271,6 +272,8 @@ def check(value: Any, schema: Any, where: str, findings: Findings) -> Any:
     Raises CtlError, whose message starts with ``where``.
     """
     if schema is bool:
+        if isinstance(value, str) and value in WORD_BOOLEANS:  # in other fields, "yes" is a string
+            return WORD_BOOLEANS[value]
         if not isinstance(value, Scalar) or not isinstance(value.value, bool):
             fail(f"{where} must be true or false")
         return value.value

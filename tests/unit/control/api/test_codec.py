@@ -16,7 +16,6 @@ from knarr.control.api.meta import copy_of, equal
 from knarr.control.api.serialization.decode import class_of
 from knarr.control.api.serialization.encode import encode
 from knarr.control.api.serialization.fields import fields_of
-from knarr.control.api.serialization.yaml_io import load
 from knarr.protos import k8s
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import meta_v1_pb2 as meta
@@ -270,7 +269,7 @@ items:
 
 def test_yaml_scalars_are_parsed_as_in_kubernetes() -> None:
     text = "a: [=, =~, 1:30.5, 1.5, .5, 1.5e3, -1.5e-1, 1.2.3, .inf, 7]\nb:\n- <<\nc: &c {d: 1}\ne: {<<: *c}\n"
-    [loaded] = load(text)
+    [loaded] = codec.yaml_documents(text)
     assert loaded["a"] == ["=", "=~", "1:30.5", 1.5, 0.5, 1500, -0.15, "1.2.3", float("inf"), 7]
     assert (loaded["b"], loaded["e"]) == (["<<"], {"d": 1})
 

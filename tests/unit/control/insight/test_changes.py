@@ -49,7 +49,7 @@ def test_creation_and_deletion_are_described() -> None:
 
 
 def test_values_of_secrets_are_not_shown() -> None:
-    secret = "{apiVersion: v1, kind: Secret, metadata: {name: a}, data: {x: YQ==, y: YQ==}}"
+    secret = "{apiVersion: v1, kind: Secret, metadata: {name: a}, data: {x: YQ==, w: YQ==}}"
     assert changes(load(secret), load(secret.replace("x: YQ==", "x: Yg==, z: YQ=="))) == [
         "data.x changed",
         "data.z added",

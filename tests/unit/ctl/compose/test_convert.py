@@ -7,8 +7,8 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from knarr.control.api.serialization import yaml_io
 from knarr.control.api.serialization.documents import from_yaml_documents
+from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.control.kubelet.decisions.env import expand, probe_command
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.convert import Conversion, validation_errors
@@ -134,7 +134,7 @@ def test_every_generated_manifest_is_valid(project, name, service, is_job):
             "image": "b",
             "depends_on": {name: {"condition": "service_completed_successfully"}},
         }
-    for manifest in yaml_io.load(Conversion(project(json.dumps(model), FILES)).text()):
+    for manifest in yaml_documents(Conversion(project(json.dumps(model), FILES)).text()):
         assert validation_errors(manifest) == ""
 
 

@@ -94,8 +94,8 @@ def test_a_stop_signal_has_crictls_name(tmp_path: Path) -> None:
     [
         ("{", "neither JSON nor YAML"),
         ("[]", "expected an object"),
-        ("metadata: {name: n}", "metadata.namespace must be set"),
-        ("metadata: {name: n, namespace: x, attempt: many}", "attempt"),
+        ("metadata: {name: a}", "metadata.namespace must be set"),
+        ("metadata: {name: a, namespace: x, attempt: many}", "attempt"),
     ],
 )
 def test_a_bad_pod_config_is_named(tmp_path: Path, text: str, complaint: str) -> None:
@@ -108,7 +108,7 @@ def test_a_bad_pod_config_is_named(tmp_path: Path, text: str, complaint: str) ->
 
 def test_a_pod_config_without_uid_gets_one(tmp_path: Path) -> None:
     path = tmp_path / "pod.yaml"
-    path.write_text("metadata: {name: n, namespace: x}")
+    path.write_text("metadata: {name: a, namespace: x}")
     assert len(config.load_pod_config(path).metadata.uid) == 36
 
 

@@ -23,7 +23,9 @@ TAKEN = {IPv4Network("192.168.1.0/24"): "wlan0", IPv4Network("10.244.0.0/16"): "
 
 
 def plan_of(text, image="", lowest_port=0):
-    requested = config.parse(json.dumps({"kind": "Cluster", "apiVersion": config.API_VERSION, **yaml.safe_load(text)}))
+    requested = config.parse(
+        json.dumps({"kind": "Cluster", "apiVersion": config.API_VERSION, **yaml.safe_load(text)}), print
+    )
     config.complete(requested, "", image)
     host = Host(
         Path("/project"), lambda: 40000, lambda *port: CONTAINERS.get(port, ""), own_address, TAKEN, lowest_port
