@@ -12,7 +12,8 @@ from knarr.ctl.lib.kustomize.files import Directory
 from knarr.ctl.lib.kustomize.generators import add_generated, add_hashes, generate
 from knarr.ctl.lib.kustomize.portability import Difference
 from knarr.ctl.lib.kustomize.references import update_references
-from knarr.ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize, Resource, Resources, as_text
+from knarr.ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize, Resource, Resources
+from knarr.ctl.lib.kustomize.scalars import to_json
 from knarr.ctl.lib.kustomize.schema import parse
 from knarr.ctl.lib.kustomize.steps import Settings, apply_builtin, apply_fields
 from knarr.ctl.lib.kustomize.variables import Variable, declare, substitute
@@ -20,11 +21,9 @@ from knarr.ctl.lib.kustomize.yaml_loader import load
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import yamltext
 
-COMPONENT = "Component"
+KUSTOMIZATION, COMPONENT = "Kustomization", "Component"
 LOCAL = "config.kubernetes.io/local-config"
 """The annotation of objects that are only for tools, and are not printed."""
-DIRECTORY_FIELDS = ("resources", "bases", "components", "generators", "transformers")
-"""The fields that may name other kustomizations."""
 
 FIRST_KINDS = (
     *("Namespace", "ResourceQuota", "StorageClass", "CustomResourceDefinition", "ServiceAccount"),
@@ -48,56 +47,44 @@ class Accumulation:
 def build(path: Path, sources: set[Path] | None = None) -> str:
     """The manifests of the kustomization in the directory ``path``. Raises KustomizeError.
 
-    ``sources`` receives the paths of the files that it is built from.
+    If this package cannot build it, an installed kustomize or kubectl decides. ``sources`` receives the paths of the
+    files that it is built from.
     """
     directory = Directory(path, sources=sources)
     try:
         return _build(directory)
-    except NeedsKustomize as reason:
+    except KustomizeError as refusal:
         from knarr.ctl.lib.kustomize.external import build_externally
 
-        try:
-            return build_externally(directory.path, reason)
-        finally:
-            if sources is not None:
-                _add_possible_sources(directory)
+        return build_externally(directory, refusal)
 
 
 def _build(directory: Directory) -> str:
-    settings, built = _settings(directory, False), Accumulation()
+    settings = _settings(directory)
+    built = Accumulation()
     _accumulate(directory, settings, built)
     add_hashes(built.resources)
     update_references(built.resources, built.configuration.references)
     substitute(built.resources, built.variables, built.configuration.fields["varReference"])
     printed = []
     for resource in built.resources:
-        annotations = resource.metadata.get("annotations") or {}
-        annotations.update(
-            {key: as_text(value) for key, value in annotations.items() if isinstance(value, int | float)}
-        )
-        if annotations.get(LOCAL, "false") == "false":
+        resource.normalize_annotations()
+        if resource.metadata.get("annotations", {}).get(LOCAL, "false") == "false":
             printed.append(resource)
-    return "---\n".join(
-        yamltext.dump(resource.data) for resource in sort_resources(printed, settings.get("sortOptions"))
-    )
+    ordered = sort_resources(printed, settings.get("sortOptions"))
+    return "---\n".join(yamltext.dump(to_json(resource.data)) for resource in ordered)
 
 
-def _add_possible_sources(directory: Directory) -> None:
-    """Another program does not report what it reads, so count every file of the kustomizations that it may read."""
-    directory.add_all_sources()
-    settings = parse(*directory.kustomization())
-    for key in DIRECTORY_FIELDS:
-        for name in filter(directory.has_directory, settings.get(key, ())):
-            _add_possible_sources(directory.enter(name))
-
-
-def _settings(directory: Directory, is_component: bool) -> Settings:
+def _settings(directory: Directory, expected_kind: str = "") -> Settings:
+    """The directory's kustomization. The one at the top may be of either kind."""
     name, text = directory.kustomization()
     settings: Settings = parse(name, text)
-    kind = settings.get("kind") or "Kustomization"
-    if kind != (COMPONENT if is_component else "Kustomization"):
-        remedy = "list it under resources" if is_component else "list it under components"
-        raise KustomizeError(f"{name} is a {kind}: {remedy}")
+    kind = settings.get("kind") or KUSTOMIZATION
+    if kind not in (KUSTOMIZATION, COMPONENT):
+        raise KustomizeError(f"{name}: kind should be {KUSTOMIZATION} or {COMPONENT}")
+    is_component = kind == COMPONENT
+    if expected_kind not in ("", kind):
+        raise KustomizeError(f"{name} is a {kind}: list it under {'components' if is_component else 'resources'}")
     version = "v1alpha1" if is_component else "v1beta1"
     if settings.get("apiVersion") not in (None, "", expected := f"kustomize.config.k8s.io/{version}"):
         raise KustomizeError(f"{name}: apiVersion for {kind} should be {expected}")
@@ -129,7 +116,7 @@ def _accumulate(directory: Directory, settings: Settings, built: Accumulation) -
         add_generated(built.resources, generate(kind, args, {}, directory.read))
     for name in settings.get("components", ()):
         child = _enter(directory, name)
-        _accumulate(child, _settings(child, True), built)
+        _accumulate(child, _settings(child, COMPONENT), built)
     apply_fields(built.resources, settings, built.configuration, directory)
     for plugin in _plugins(directory, settings.get("transformers", ()), schema.TRANSFORMERS):
         apply_builtin(built.resources, plugin, directory)
@@ -143,7 +130,7 @@ def _add_resources(directory: Directory, names: Sequence[str], built: Accumulati
             built.resources.add(map(Resource, load(*directory.file_or_inline(name, "an inline object"))))
             continue
         child, base = _enter(directory, name), Accumulation()
-        _accumulate(child, _settings(child, False), base)
+        _accumulate(child, _settings(child, KUSTOMIZATION), base)
         built.resources.add(base.resources)
         built.configuration.inherit(base.configuration)
         built.variables += base.variables
@@ -164,7 +151,7 @@ def _plugins(directory: Directory, names: Sequence[str], shapes: Mapping[str, An
         if kind not in shapes:
             raise NeedsKustomize(source)
         unknown: list[str] = []  # kustomize ignores these, so published kustomizations have them
-        settings = schema.check(source, plugin.data, shapes[kind], unknown=unknown)
+        settings = schema.check(source, to_json(plugin.data), shapes[kind], unknown=unknown)
         for path in unknown:
             cli.echo(f"Warning: {source}: ignoring the unknown field {path}", err=True)
         yield settings

@@ -1,4 +1,4 @@
-"""Builds a kustomization with an installed ``kustomize`` or ``kubectl``, if it needs more than this package does."""
+"""Builds a kustomization with an installed ``kustomize`` or ``kubectl``, if this package refuses it."""
 
 import os
 import shlex
@@ -12,7 +12,7 @@ from knarr.control.api.codec import yaml_documents
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.handed_files import require_small_chart, require_small_file
-from knarr.ctl.lib.kustomize.files import NAMES
+from knarr.ctl.lib.kustomize.files import NAMES, Directory
 from knarr.ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
 
 PROGRAMS = {"kustomize": "build", "kubectl": "kustomize"}
@@ -29,23 +29,52 @@ FILE_FIELDS = (
 )
 
 
-def build_externally(path: Path, reason: NeedsKustomize) -> str:
-    """What kustomize prints for the directory. It may run helm and git, but no plugin. Raises CtlError."""
+def build_externally(directory: Directory, refusal: KustomizeError) -> str:
+    """What kustomize prints for the directory. It may run helm and git, but no plugin. Raises CtlError.
+
+    If kustomize refuses it too or is not installed, ``refusal`` is the error, unless only kustomize can tell.
+    """
     program = next(filter(shutil.which, PROGRAMS), None)
+    is_needed = isinstance(refusal, NeedsKustomize)
+    if is_needed:
+        _add_possible_sources(directory)
     if program is None or DELEGATED in os.environ:
-        raise KustomizeError(f"{reason} needs kustomize or kubectl: install one of them on your PATH")
-    _require_small_inputs(path, set())
-    command = [program, PROGRAMS[program], "--enable-helm", str(path)]
+        if not is_needed:
+            raise refusal
+        raise KustomizeError(f"{refusal} needs kustomize or kubectl: install one of them on your PATH")
+    _require_small_inputs(directory.path, set())
+    try:
+        text = _run([program, PROGRAMS[program], "--enable-helm", str(directory.path)])
+    except KustomizeError as err:
+        if not is_needed:
+            raise refusal from refusal.__cause__  # callers tell a missing file by the cause
+        raise KustomizeError(f"{refusal} needs {err}") from err
+    if not is_needed:
+        _add_possible_sources(directory)
+    return text
+
+
+def _run(command: list[str]) -> str:
     try:
         result = subprocess.run(
             command, env={**os.environ, DELEGATED: "1"}, stdin=subprocess.DEVNULL, capture_output=True, check=False
         )
     except OSError as err:
-        raise KustomizeError(f"{reason} needs {program}, which cannot run: {err.strerror}") from err
+        raise KustomizeError(f"{command[0]}, which cannot run: {err.strerror}") from err
     if result.returncode:
         errors = result.stderr.decode(errors="replace").strip()
-        raise KustomizeError(f"{reason} needs '{shlex.join(command)}', which failed: {errors}")
+        raise KustomizeError(f"'{shlex.join(command)}', which failed: {errors}")
     return result.stdout.decode()
+
+
+def _add_possible_sources(directory: Directory) -> None:
+    """Another program does not report what it reads, so count every file of the kustomizations that it may read."""
+    directory.add_all_sources()
+    settings = [item for name in NAMES for item in _read_settings(directory.path / name)]
+    for field, name in _texts(settings):
+        if field in BASE_FIELDS and directory.has_directory(name):
+            with suppress(KustomizeError):  # kustomize reports a cycle
+                _add_possible_sources(directory.enter(name))
 
 
 def _require_small_inputs(directory: Path, seen: set[str]) -> None:
@@ -73,7 +102,7 @@ def _read_settings(file: Path) -> list[object]:
     """The documents of a file, if it has any. kustomize reports a file that is invalid."""
     require_small_file(file)
     with suppress(CtlError, OSError, ValueError):
-        return [*yaml_documents(read_text(file))]
+        return [*yaml_documents(read_text(file), [])]
     return []
 
 

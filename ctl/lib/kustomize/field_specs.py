@@ -11,6 +11,7 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Type
+from knarr.ctl.lib.kustomize.scalars import is_null
 
 APPS, BATCH, RBAC = "apps", "batch", "rbac.authorization.k8s.io"
 ADMISSION = "admissionregistration.k8s.io"
@@ -63,13 +64,16 @@ def _locate(node: object, path: Sequence[str], empty: object) -> Iterator[Locati
         for item in node:
             yield from _locate(item, path, empty)
         return
-    if node is None:
+    if is_null(node):
         return
     if not isinstance(node, dict):
         raise KustomizeError("expected an object or a list along the path")
     name, rest = path[0].removesuffix("[]"), path[1:]
-    if node.get(name) is None:
-        if empty is None or name != path[0]:
+    if is_null(node.get(name)):
+        is_list = name != path[0]
+        if is_list and name in node:
+            node[name] = []  # in kustomize, looking at a list that is null makes it empty
+        if empty is None or is_list:
             return
         node[name] = {} if rest else copy.deepcopy(empty)
     if rest:
@@ -96,6 +100,7 @@ CLAIM_LABELS = (FieldSpec("spec/volumeClaimTemplates[]/metadata/labels", Type(AP
 ANNOTATIONS = (
     FieldSpec("metadata/annotations", create=True),
     *(FieldSpec(f"{path}/metadata/annotations", kind, True) for path, kind in _TEMPLATES),
+    FieldSpec("spec/template/metadata/annotations", Type(kind="StatefulSet"), True),  # also of other groups
 )
 _AFFINITY = "spec/template/spec/affinity"
 _SPREAD = (
@@ -182,6 +187,7 @@ def _at(kind: str, *paths: str, group: str = "") -> list[FieldSpec]:
 
 _NGINX = "metadata/annotations/nginx.ingress.kubernetes.io\\/"
 _ROLES = [*_at("Role", "rules/resourceNames"), *_at("ClusterRole", "rules/resourceNames")]
+_KNATIVE_SERVICE = Type("serving.knative.dev", "v1", "Service")
 _BINDINGS = ("RoleBinding", "ClusterRoleBinding")
 
 REFERENCES: tuple[tuple[Type, list[FieldSpec]], ...] = (
@@ -220,6 +226,7 @@ REFERENCES: tuple[tuple[Type, list[FieldSpec]], ...] = (
             *_at("StorageClass", *(f"parameters/{name}" for name in ("userSecretName", "secretRef"))),
             *_ROLES,
             *_at("PersistentVolume", "spec/azureFile/secretName"),
+            FieldSpec("spec/template/spec/containers/env/valueFrom/secretKeyRef/name", _KNATIVE_SERVICE),
         ],
     ),
     (
@@ -231,7 +238,6 @@ REFERENCES: tuple[tuple[Type, list[FieldSpec]], ...] = (
             *_at("APIService", "spec/service/name", group="apiregistration.k8s.io"),
             *_at("ValidatingWebhookConfiguration", "webhooks/clientConfig/service"),
             *_at("MutatingWebhookConfiguration", "webhooks/clientConfig/service"),
-            *_at("HTTPRoute", "spec/rules/backendRefs/name"),
         ],
     ),
     (Type(RBAC, kind="Role"), _at("RoleBinding", "roleRef/name", group=RBAC)),
@@ -273,6 +279,7 @@ VARIABLES = (
         ),
     ),
     *_in_pods(("Pod", "Deployment", "ReplicaSet", "DaemonSet", "Job"), "volumes/nfs/server"),
+    *_at("CronJob", "spec/jobTemplate/spec/template/volumes/nfs/server"),  # kustomize's path lacks a "spec"
     *_at("Deployment", "spec/template/metadata/annotations"),
     *_at("StatefulSet", "spec/volumeClaimTemplates/spec/nfs/server"),
     *_at("PersistentVolume", "spec/nfs/server"),

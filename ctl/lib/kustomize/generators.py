@@ -12,6 +12,7 @@ from knarr.ctl.lib.console.envfiles import env_lines
 from knarr.ctl.lib.console.text_files import limit_total
 from knarr.ctl.lib.kustomize.portability import Difference
 from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Resources
+from knarr.ctl.lib.kustomize.scalars import as_text, to_json
 
 LINE = 70
 """Characters per line of base64."""
@@ -101,7 +102,7 @@ def add_hashes(resources: Resources) -> None:
 
 def hash_of(resource: Resource) -> str:
     """The hash of a ConfigMap or Secret for its name, which changes with its content."""
-    data = resource.data
+    data = to_json(resource.data)
     # The name is empty in kustomize's hash too, and both programs must give an object the same suffix.
     hashed = {"kind": data["kind"], "name": "", "data": data.get("data", "")}
     if data["kind"] == "Secret":
@@ -135,13 +136,17 @@ def add_generated(resources: Resources, generated: Resource) -> None:
     old = matches[0]
     metadata = {**generated.metadata, "name": old.name}
     for member in ("labels", "annotations"):
-        if combined := {**(old.metadata.get(member) or {}), **(generated.metadata.get(member) or {})}:
+        if combined := _combine(old.metadata.get(member), generated.metadata.get(member)):
             metadata[member] = combined
     if old.namespace:
         metadata["namespace"] = old.namespace
     data = {**generated.data, "metadata": metadata}
     if generated.behavior == "merge":
         for member in ("data", "binaryData"):
-            if combined := {**(old.data.get(member) or {}), **(generated.data.get(member) or {})}:
+            if combined := _combine(old.data.get(member), generated.data.get(member)):
                 data[member] = combined
     old.data, old.is_hashed = data, old.is_hashed and generated.is_hashed
+
+
+def _combine(old: Mapping[str, object] | None, new: Mapping[str, object] | None) -> dict[str, str]:
+    return {key: as_text(value) for key, value in {**(old or {}), **(new or {})}.items()}

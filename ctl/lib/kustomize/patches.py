@@ -1,18 +1,18 @@
 """Applies patches of a kustomization: JSON patches, and strategic merge patches like kustomize."""
 
 import copy
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor
 
-from knarr.control.api.codec import class_of
-from knarr.control.api.kinds import UnknownKind, by_kind
 from knarr.control.api.patching.patch import PatchError, apply_operations
-from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.control.api.serialization.fields import Field
 from knarr.ctl.lib.kustomize import portability
+from knarr.ctl.lib.kustomize.known_types import descriptor_in, descriptor_of, field_of
 from knarr.ctl.lib.kustomize.portability import Difference
-from knarr.ctl.lib.kustomize.resource import Id, KustomizeError, Resource, Resources, type_of
+from knarr.ctl.lib.kustomize.resource import Id, KustomizeError, Resource, Resources
+from knarr.ctl.lib.kustomize.scalars import as_text, is_blank, is_null, to_json
 from knarr.ctl.lib.kustomize.selectors import select
 
 DIRECTIVE = "$patch"
@@ -48,12 +48,25 @@ def apply_patch(
         raise KustomizeError(f"{source}: several patches in one entry cannot have a target")
     options = patch.get("options") or {}
     for document in documents:
+        if target is not None:
+            _make_metadata_text(document)
         targets = select(resources, target) if target is not None else [_find_target(resources, document, source)]
         for resource in targets:
             if merge_into(resource, document, source, **{key: bool(value) for key, value in options.items()}):
                 resources.index(resource)
             else:
                 resources.remove(resource)
+
+
+def _make_metadata_text(patch: object) -> None:
+    """In a patch with a target, kustomize takes labels and annotations as text, even null."""
+    metadata = patch.get("metadata") if isinstance(patch, dict) else None
+    if not isinstance(metadata, dict):
+        return
+    for member in ("labels", "annotations"):
+        pairs = metadata.pop(member, None)
+        if pairs and isinstance(pairs, dict):
+            metadata[member] = {key: as_text(value) for key, value in pairs.items()}
 
 
 def _find_target(resources: Resources, patch: object, source: str) -> Resource:
@@ -72,10 +85,15 @@ def _find_target(resources: Resources, patch: object, source: str) -> Resource:
 
 
 def _apply_json_patch(resource: Resource, operations: list[Any], source: str) -> None:
+    resource.normalize_annotations()
+    if resource.earlier or resource.is_hashed:
+        # kustomize keeps these facts in annotations, so that a patch finds the field and can add to it.
+        resource.metadata.setdefault("annotations", {})
     try:
-        resource.data = apply_operations(resource.data, operations)
+        resource.data = apply_operations(to_json(resource.data), operations)
     except PatchError as err:
         raise KustomizeError(f"{source}: {resource.id}: {err}") from err
+    resource.normalize_annotations()
 
 
 # --- strategic merge -----------------------------------------------------------------------------------------------
@@ -96,7 +114,7 @@ def merge_into(
     # A patch with a target may name any apiVersion, which must not replace that of the object.
     patch = {**patch, "apiVersion": resource.data.get("apiVersion")}
     try:
-        merged = _merge(resource.data, patch, _descriptor(resource), differences)
+        merged = _merge(resource.data, patch, descriptor_of(resource.type), differences)
     except KustomizeError as err:
         raise KustomizeError(f"{source}: {resource.id}: {err}") from err
     for difference in dict.fromkeys(differences):
@@ -114,36 +132,30 @@ def merge_into(
     return True
 
 
-def _descriptor(resource: Resource) -> Descriptor | None:
-    """The descriptor of the object's type. Custom kinds have none, so patches replace their lists."""
-    try:
-        kind = by_kind(str(resource.data.get("apiVersion")), type_of(resource.data).kind)
-    except UnknownKind:
-        return None
-    # kustomize does not ask the cluster for schemas, so it knows no merge keys of custom kinds.
-    return None if kind.custom else kind.message.DESCRIPTOR
-
-
 def _merge(old: object, patch: object, descriptor: Descriptor | None, differences: list[Difference]) -> Any:
-    if patch is None:
+    if is_null(patch):
         return DELETED
     if not isinstance(patch, dict):
         if isinstance(old, (dict, list)):
             raise KustomizeError(f"{patch!r} cannot replace {'an object' if isinstance(old, dict) else 'a list'}")
         return patch
-    if old is not None and not isinstance(old, dict):
+    if not is_null(old) and not isinstance(old, dict):
         raise KustomizeError(f"an object cannot replace {old!r}")
     if patch.get(DIRECTIVE) == "delete":
         return DELETED
     if patch.get(DIRECTIVE) not in (None, "merge", "replace"):
         differences.append(Difference.DIRECTIVE)
-    result = {} if patch.get(DIRECTIVE) == "replace" else dict(old or {})
-    for key, value in patch.items():
+    result = dict(old) if isinstance(old, dict) and patch.get(DIRECTIVE) != "replace" else {}
+    for key in {**result, **patch}:
         if key == DIRECTIVE:
             continue
-        field = _field(descriptor, key)
-        merge: Callable[..., Any] = _merge_list if isinstance(value, list) else _merge
-        new = merge(result.get(key), value, field if isinstance(value, list) else _inner(field), differences)
+        field = field_of(descriptor, key)
+        if key not in patch:
+            new = _revisit(result[key], field, differences)
+        elif isinstance(patch[key], list):
+            new = _merge_list(result.get(key), patch[key], field, differences)
+        else:
+            new = _merge(result.get(key), patch[key], descriptor_in(field), differences)
         if new is DELETED:
             result.pop(key, None)
         else:
@@ -151,10 +163,19 @@ def _merge(old: object, patch: object, descriptor: Descriptor | None, difference
     return result
 
 
+def _revisit(old: object, field: Field | None, differences: list[Difference]) -> object:
+    """A value that the patch does not name. kustomize walks through it too, and drops the keys without a value."""
+    if isinstance(old, dict):
+        return _merge(old, {}, descriptor_in(field), differences)
+    if isinstance(old, list) and field is not None and "merge" in field.strategy:
+        return _merge_list(old, [], field, differences)
+    return DELETED if is_blank(old) else old
+
+
 def _merge_list(old: object, patch: list[Any], field: Field | None, differences: list[Difference]) -> object:
     """Merge a list. First come the patch's elements, each merged into the old element with the same key, then the other
     old ones."""
-    if old is not None and not isinstance(old, list):
+    if not is_null(old) and not isinstance(old, list):
         raise KustomizeError(f"a list cannot replace {old!r}")
     if field is None or "merge" not in field.strategy:
         return copy.deepcopy(patch)
@@ -162,7 +183,7 @@ def _merge_list(old: object, patch: list[Any], field: Field | None, differences:
     items = [item for item in patch if not (isinstance(item, dict) and [*item] == [DIRECTIVE])]
     if "delete" in directives:
         return DELETED
-    rest = [] if "replace" in directives else list(old or [])
+    rest = list(old) if isinstance(old, list) and "replace" not in directives else []
     if not field.merge_key:
         return list(dict.fromkeys([*items, *rest]))
     if not all(isinstance(item, dict) for item in (*items, *rest)):
@@ -170,12 +191,13 @@ def _merge_list(old: object, patch: list[Any], field: Field | None, differences:
     keys = field.list_type.removeprefix("map:").split(",") if field.list_type.startswith("map:") else [field.merge_key]
     used = [key for key in keys if any(item.get(key) is not None for item in (*items, *rest))]
     differences += portability.in_list(rest, items, field.merge_key, keys)
+    rest = [_merge(element, {}, descriptor_in(field), differences) for element in rest]
     first = []
     for item in items:
         at = next(
             (at for at, element in enumerate(rest) if element is not DELETED and _is_same(element, item, keys)), None
         )
-        merged = _merge(None if at is None else rest[at], item, _inner(field), differences)
+        merged = _merge(None if at is None else rest[at], item, descriptor_in(field), differences)
         if at is not None and len(used) > 1:  # with several keys, the old elements keep their order
             rest[at] = merged
             continue
@@ -189,15 +211,3 @@ def _is_same(one: dict[str, Any], other: dict[str, Any], keys: Sequence[str]) ->
     """Whether two elements have the same keys. A missing protocol counts as its default."""
     values = [[element.get(key) or DEFAULTS.get(key) for key in keys] for element in (one, other)]
     return values[0] == values[1] and any(values[0])
-
-
-def _field(descriptor: Descriptor | None, member: str) -> Field | None:
-    entry = fields_of(descriptor).members.get(member) if descriptor is not None else None
-    return entry[1] if entry else None
-
-
-def _inner(field: Field | None) -> Descriptor | None:
-    if field is None or field.map or not field.message:
-        return None
-    descriptor: Descriptor = class_of(field.message).DESCRIPTOR
-    return None if fields_of(descriptor).special else descriptor

@@ -6,11 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Any
 
-import yaml
-
 from knarr.containers.leniencies import WARNING
 from knarr.ctl.lib.kustomize.files import is_inline
 from knarr.ctl.lib.parsing import cli
+from knarr.formats.yaml_reader import Member
 
 
 class Difference(Enum):
@@ -74,6 +73,8 @@ def in_patch(target: Mapping[str, str], text: str, documents: Sequence[Any], is_
 
 def in_list(old: Sequence[Any], patch: Sequence[Any], key: str, keys: Sequence[str]) -> Iterator[Difference]:
     """The differences for merging lists of objects. ``keys`` identify an item, and ``key`` is the required one."""
+    if not patch and not any(key in item for item in old):
+        return
     for items in (old, patch):
         identities = {repr([item.get(name) for name in keys]) for item in items if key in item}
         if len(identities) < len(items):
@@ -83,9 +84,10 @@ def in_list(old: Sequence[Any], patch: Sequence[Any], key: str, keys: Sequence[s
             yield Difference.PROTOCOL
 
 
-def in_member(key: yaml.Node, value: yaml.Node) -> Iterator[Difference]:
+def in_member(member: Member) -> Iterator[Difference]:
     """The differences for a member of a YAML mapping."""
-    if key.tag.endswith((":int", ":bool", ":float")):
+    key, value = member
+    if not isinstance(key.value, str):
         yield Difference.KEY_TYPE
-    if isinstance(value, yaml.ScalarNode) and not value.style and re.fullmatch(r"\d{4}-\d\d-\d\d", value.value):
+    if not value.style and re.fullmatch(r"\d{4}-\d\d?-\d\d?", value.text):
         yield Difference.DATE

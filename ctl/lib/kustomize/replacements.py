@@ -6,11 +6,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from knarr.ctl.lib.kustomize.configuration import selected_type
-from knarr.ctl.lib.kustomize.resource import DEFAULT_NAMESPACE, KustomizeError, Resource, Resources, as_text
+from knarr.ctl.lib.kustomize.resource import DEFAULT_NAMESPACE, KustomizeError, Resource, Resources
+from knarr.ctl.lib.kustomize.scalars import as_text, is_null, spelled, to_json
 from knarr.ctl.lib.kustomize.selectors import candidates, has_any_field, matches_metadata, selects
+from knarr.formats.yaml_reader import GO_YAML_3
+from knarr.formats.yaml_reader.scalars import resolve
 
 NAME = "metadata.name"
 """The default field."""
+_CREATED = object()
+"""The value of a field that ``create`` has just added."""
 
 
 def replace(resources: Resources, replacement: Mapping[str, Any]) -> None:
@@ -37,12 +42,13 @@ def _value(resources: Resources, source: Mapping[str, Any]) -> object:
     if len(matches) != 1:
         what = " ".join(str(source[key]) for key in ("kind", "name", "namespace") if source.get(key))
         raise KustomizeError(f"replacements: {'several objects are' if matches else 'no object is'} the source {what}")
-    if (value := value_at(matches[0], path)) in (None, "", {}, []):
+    value = value_at(matches[0], path)
+    if is_null(value) or value in ({}, []):
         raise KustomizeError(f"replacements: {matches[0].id} has no {path}")
     options = source.get("options") or {}
     if not options.get("delimiter"):
         return value
-    parts, index = str(value).split(options["delimiter"]), options.get("index") or 0
+    parts, index = as_text(value).split(options["delimiter"]), options.get("index") or 0
     if not 0 <= index < len(parts):
         raise KustomizeError(f"replacements: {matches[0].id}: {path}: {value!r} has no part {index}")
     return parts[index]
@@ -50,7 +56,7 @@ def _value(resources: Resources, source: Mapping[str, Any]) -> object:
 
 def value_at(resource: Resource, path: str) -> object:
     """The first value at ``path``; None if there is none."""
-    return next((parent[key] for parent, key in _locate(resource.data, split(path), None)), None)
+    return next((parent[key] for parent, key in _locate(resource.data, split(path), False)), None)
 
 
 def _is_source(resource: Resource, source: Mapping[str, Any]) -> bool:
@@ -76,15 +82,18 @@ def _is_target(resource: Resource, target: Mapping[str, Any]) -> bool:
 
 
 def _put(resource: Resource, path: str, value: object, options: Mapping[str, Any]) -> None:
-    empty = "" if options.get("delimiter") else copy.deepcopy(value)
-    locations = list(_locate(resource.data, split(path), empty if options.get("create") else None))
+    locations = list(_locate(resource.data, split(path), bool(options.get("create"))))
     if not locations:
         raise KustomizeError(f'{resource.id}: unable to find field "{path}" in replacement target')
     for parent, key in locations:
         old, new = parent[key], copy.deepcopy(value)
         if delimiter := options.get("delimiter"):
-            new = _replace_part(str(old).split(delimiter), str(value), options.get("index") or 0, delimiter)
-        parent[key] = _coerce(new, old)
+            parts = [""] if old is _CREATED else as_text(old).split(delimiter)
+            new = _replace_part(parts, as_text(value), options.get("index") or 0, delimiter)
+        try:
+            parent[key] = _coerce(new, old)
+        except KustomizeError as err:
+            raise KustomizeError(f"replacements: {resource.id}: {path}: {err}") from err
 
 
 def _replace_part(parts: list[str], value: str, index: int, delimiter: str) -> str:
@@ -98,12 +107,24 @@ def _replace_part(parts: list[str], value: str, index: int, delimiter: str) -> s
 
 
 def _coerce(new: object, old: object) -> object:
-    """Convert ``new`` to the type of the old value: text or number."""
-    if isinstance(old, str) and isinstance(new, (int, float)):
-        return as_text(new)
-    if type(old) is int and isinstance(new, str) and re.fullmatch(r"[-+]?\d+", new):
-        return int(new)
-    return new
+    """kustomize copies only the text of a scalar. A field keeps its type, and a new one gets that of the text."""
+    is_collection = isinstance(new, dict | list)
+    if isinstance(old, dict | list) or (is_collection and old is _CREATED):
+        return new
+    if is_collection:
+        raise KustomizeError("a list or an object cannot replace a single value")
+    text = as_text(new)
+    if isinstance(old, str):
+        return text
+    value = resolve(text, GO_YAML_3)
+    if old is not _CREATED and _type_name(value) != _type_name(old):
+        raise KustomizeError(f'the field is {_type_name(old)}, but its new value is {_type_name(value)}: set it to ""')
+    return spelled(text, value)
+
+
+def _type_name(scalar: object) -> str:
+    names = {str: "text", bool: "a boolean", int: "a number", float: "a number"}
+    return names.get(type(to_json(scalar)), "null")
 
 
 def split(path: str) -> list[str]:
@@ -112,28 +133,29 @@ def split(path: str) -> list[str]:
     return [re.sub(r"\\(.)", r"\1", part) for part in parts]
 
 
-def _locate(node: Any, path: Sequence[str], empty: object) -> Iterator[tuple[Any, Any]]:
-    """The locations of the values at ``path``: pairs of an object or list and a key in it. With ``empty``, create
-    missing ones."""
+def _locate(node: Any, path: Sequence[str], creates: bool) -> Iterator[tuple[Any, Any]]:
+    """The locations of the values at ``path``: pairs of an object or list and a key in it."""
     name, rest = path[0], path[1:]
     keys: list[Any] = []
     if isinstance(node, list):
-        keys = _elements(node, name, empty)
+        keys = _elements(node, name, _empty_for(rest) if creates else None)
     elif isinstance(node, dict):
         name = name.strip("[]") if "=" not in name else name
-        if node.get(name) is None and empty is not None:
-            if not rest:
-                node[name] = empty
-            elif re.fullmatch(r"\[.*=.*\]|\d+|\*", rest[0]):
-                node[name] = []
-            else:
-                node[name] = {}
+        if creates and (name not in node or (rest and is_null(node[name]))):
+            node[name] = _empty_for(rest)
         keys = [name] if name in node else []
     for key in keys:
         if rest:
-            yield from _locate(node[key], rest, empty)
+            yield from _locate(node[key], rest, creates)
         else:
             yield node, key
+
+
+def _empty_for(rest: Sequence[str]) -> object:
+    """The value to create at a path that continues with ``rest``."""
+    if not rest:
+        return _CREATED
+    return [] if re.fullmatch(r"\[.*=.*\]|\d+|\*", rest[0]) else {}
 
 
 def _elements(items: list[Any], name: str, empty: object) -> list[int]:
@@ -141,11 +163,11 @@ def _elements(items: list[Any], name: str, empty: object) -> list[int]:
         return list(range(len(items)))
     if name.isdigit():
         if int(name) == len(items) and empty is not None:
-            items.append({})
+            items.append(empty)
         return [int(name)] if int(name) < len(items) else []
     field, _, pattern = name.strip("[]").partition("=")
     values = [item.get(field) if field and isinstance(item, dict) else item for item in items]
-    indexes = [at for at, value in enumerate(values) if value is not None and re.search(pattern, str(value))]
+    indexes = [at for at, value in enumerate(values) if value is not None and re.search(pattern, as_text(value))]
     if not indexes and empty is not None:
         items.append({field: pattern} if field else pattern)
         return [len(items) - 1]

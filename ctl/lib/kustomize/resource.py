@@ -5,28 +5,29 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.kustomize.scalars import as_text
 
 DEFAULT_NAMESPACE = "default"
 CLUSTER_SCOPE = "(cluster)"
 """The namespace in the ids of objects that have none."""
 
 _CLUSTER_SCOPED = frozenset(
-    (group, kind)
-    for group, kinds in {
-        "": "ComponentStatus Namespace Node PersistentVolume",
-        "admissionregistration.k8s.io": "MutatingWebhookConfiguration ValidatingAdmissionPolicy "
-        "ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration",
-        "apiextensions.k8s.io": "CustomResourceDefinition",
-        "apiregistration.k8s.io": "APIService",
-        "certificates.k8s.io": "CertificateSigningRequest",
-        "flowcontrol.apiserver.k8s.io": "FlowSchema PriorityLevelConfiguration",
-        "networking.k8s.io": "IngressClass",
-        "node.k8s.io": "RuntimeClass",
-        "policy": "PodSecurityPolicy",
-        "rbac.authorization.k8s.io": "ClusterRole ClusterRoleBinding",
-        "scheduling.k8s.io": "PriorityClass",
-        "storage.k8s.io": "CSIDriver CSINode StorageClass VolumeAttachment",
-    }.items()
+    (group, version, kind)
+    for group, versions, kinds in (
+        ("", "v1", "ComponentStatus Namespace Node PersistentVolume"),
+        ("admissionregistration.k8s.io", "v1 v1beta1", "MutatingWebhookConfiguration ValidatingWebhookConfiguration"),
+        ("apiextensions.k8s.io", "v1 v1beta1", "CustomResourceDefinition"),
+        ("apiregistration.k8s.io", "v1 v1beta1", "APIService"),
+        ("certificates.k8s.io", "v1 v1beta1", "CertificateSigningRequest"),
+        ("flowcontrol.apiserver.k8s.io", "v1beta1", "FlowSchema PriorityLevelConfiguration"),
+        ("networking.k8s.io", "v1 v1beta1", "IngressClass"),
+        ("node.k8s.io", "v1 v1beta1", "RuntimeClass"),
+        ("policy", "v1beta1", "PodSecurityPolicy"),
+        ("rbac.authorization.k8s.io", "v1 v1beta1", "ClusterRole ClusterRoleBinding"),
+        ("scheduling.k8s.io", "v1 v1beta1", "PriorityClass"),
+        ("storage.k8s.io", "v1 v1beta1", "CSIDriver CSINode StorageClass VolumeAttachment"),
+    )
+    for version in versions.split()
     for kind in kinds.split()
 )
 
@@ -65,11 +66,6 @@ class Id(NamedTuple):
     def __str__(self) -> str:
         where = "" if self.namespace in (DEFAULT_NAMESPACE, CLUSTER_SCOPE) else f" in {self.namespace}"
         return f"{self.type.kind} {self.name}{where}"
-
-
-def as_text(value: object) -> str:
-    """A scalar as YAML writes it."""
-    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def type_of(data: Mapping[str, Any]) -> Type:
@@ -116,9 +112,8 @@ class Resource:
 
     @property
     def is_namespaced(self) -> bool:
-        """Whether the kind has a namespace. Custom kinds are assumed to have one."""
-        group, _, kind = self.type
-        return (group, kind) not in _CLUSTER_SCOPED
+        """Whether the kind has a namespace. kustomize assumes so of the kinds and versions that it does not know."""
+        return self.type not in _CLUSTER_SCOPED
 
     @property
     def id(self) -> Id:
@@ -135,6 +130,12 @@ class Resource:
         """The subjects of a role binding; empty for other kinds."""
         subjects = self.data.get("subjects") if self.type.kind in ("RoleBinding", "ClusterRoleBinding") else None
         return [subject for subject in subjects if isinstance(subject, dict)] if isinstance(subjects, list) else []
+
+    def normalize_annotations(self) -> None:
+        """Make each annotation text, and remove the field if there are none, as kustomize does."""
+        annotations = self.metadata.pop("annotations", None)
+        if annotations and isinstance(annotations, dict):
+            self.metadata["annotations"] = {key: as_text(value) for key, value in annotations.items()}
 
     def remember(self) -> None:
         """Record the current ID, so that references to it can be updated."""

@@ -1,10 +1,11 @@
-"""Checks the fields of a kustomization and their types. Pure."""
+"""Checks the fields of a kustomization and their types. Pure, except for warnings."""
 
 import difflib
 from typing import Any, NamedTuple
 
 from knarr.control.api.codec import typed_in, yaml_documents
 from knarr.control.api.serialization.scalars import describe
+from knarr.ctl.lib.console.text_files import warn_about
 from knarr.ctl.lib.kustomize.configuration import DEFAULTS
 from knarr.ctl.lib.kustomize.resource import KustomizeError
 
@@ -95,7 +96,7 @@ TRANSFORMERS = {
 def parse(name: str, text: str, shape: object = FIELDS, may_be_list: bool = False) -> Any:
     """Parse the kustomization (or another ``shape``) in the file ``name``. Raises KustomizeError with all errors."""
     try:
-        documents = yaml_documents(text)
+        documents = yaml_documents(text, warn=warn_about(name))
     except ValueError as err:
         raise KustomizeError(f"{name}: {err}") from err
     if shape is CONFIGURATION:  # a scaffold has only comments, and kustomize reads only the first document

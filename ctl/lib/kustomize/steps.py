@@ -3,7 +3,6 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from knarr.control.api.codec import DecodeError, yaml_documents
 from knarr.ctl.lib.kustomize import field_specs, portability
 from knarr.ctl.lib.kustomize.configuration import Configuration, merge, parse_specs
 from knarr.ctl.lib.kustomize.field_specs import FieldSpec
@@ -16,7 +15,7 @@ from knarr.ctl.lib.kustomize.replacements import replace
 from knarr.ctl.lib.kustomize.resource import KustomizeError, Resources
 from knarr.ctl.lib.kustomize.schema import REPLACEMENT, parse
 from knarr.ctl.lib.kustomize.transformers import add_pairs, add_to_names, scale, set_namespace
-from knarr.ctl.lib.kustomize.yaml_loader import load
+from knarr.ctl.lib.kustomize.yaml_loader import load, load_patch
 
 Settings = Mapping[str, Any]
 
@@ -103,20 +102,11 @@ def _patch(resources: Resources, patches: Sequence[Settings], directory: Directo
         source = f"{directory.path}: " + (patch.get("path") or f"patches[{number}]")
         if bool(patch.get("path")) == bool(patch.get("patch")):
             raise KustomizeError(f"{source}: must specify one of patch and path")
-        text = directory.read_text(patch["path"]) if patch.get("path") else patch["patch"]
-        documents = _documents(source, text)
+        text = directory.read_text(patch["path"]) if patch.get("path") else patch["patch"].strip()
+        documents = load_patch(source, text)
         apply_patch(resources, patch, documents, source, remember)
         for difference in portability.in_patch(patch.get("target", {}), text, documents, is_6902=not remember):
             difference.warn(source)
-
-
-def _documents(source: str, text: str) -> list[Any]:
-    """The JSON patch operations or the objects in a patch. Values of objects are parsed like those of resources."""
-    try:
-        documents = yaml_documents(text)
-    except DecodeError as err:
-        raise KustomizeError(f"{source}: {err}") from err
-    return documents if documents and isinstance(documents[0], list) else load(source, text, is_patch=True)
 
 
 def _replace(resources: Resources, entries: Sequence[Settings], directory: Directory) -> None:

@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 from knarr.ctl.lib.kustomize.configuration import selected_type
 from knarr.ctl.lib.kustomize.field_specs import FieldSpec, change
 from knarr.ctl.lib.kustomize.replacements import NAME, value_at
-from knarr.ctl.lib.kustomize.resource import CLUSTER_SCOPE, KustomizeError, Resource, Resources, as_text, type_of
+from knarr.ctl.lib.kustomize.resource import CLUSTER_SCOPE, KustomizeError, Resource, Resources, type_of
+from knarr.ctl.lib.kustomize.scalars import as_text, to_json
 
 _REFERENCE = re.compile(r"\$\$|\$\(([^)]*)\)")
 Scalar = str | int | float | bool
@@ -65,7 +66,7 @@ def substitute(resources: Resources, variables: Sequence[Variable], specs: Seque
 def _value(variable: Variable, resources: Resources) -> object:
     if variable.source is None or variable.source not in resources:
         raise KustomizeError(f"vars: no object matches the objref of {variable.name}: check its apiVersion and name")
-    value = value_at(variable.source, re.sub(r"\[(\d+)\]", r".\1", variable.path))
+    value = to_json(value_at(variable.source, re.sub(r"\[(\d+)\]", r".\1", variable.path)))
     if value is None:
         raise KustomizeError(f"vars: {variable.name}: {variable.source.id} has no {variable.path}")
     return value

@@ -1,51 +1,17 @@
 """Reads the objects in a kustomization's files. Values follow YAML 1.2, in which ``yes`` is text."""
 
 import re
-from functools import cached_property
 from typing import Any
 
-import yaml
-
-from knarr.control.api.codec import DecodeError
-from knarr.control.api.serialization import yaml_io
+from knarr.ctl.lib.console.text_files import warn_about
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize import portability
 from knarr.ctl.lib.kustomize.portability import Difference
 from knarr.ctl.lib.kustomize.resource import KustomizeError
-
-BOOLEAN, FLOAT = "tag:yaml.org,2002:bool", "tag:yaml.org,2002:float"
-
-
-class _Loader(yaml_io.Loader):
-    """The API's YAML loader, with YAML 1.2's rules for booleans and numbers."""
-
-    source = ""
-    """The name of the file, for warnings."""
-
-    @cached_property
-    def _annotations(self) -> set[yaml.Node]:
-        """The mappings of annotations, in which kustomize takes everything as text."""
-        return set()
-
-    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        for key, value in () if node in self._annotations else node.value:
-            if key.value == "annotations":
-                self._annotations.add(value)
-            for difference in portability.in_member(key, value):
-                difference.warn(f"{self.source}: line {key.start_mark.line + 1}")
-        return super().construct_mapping(node, deep)
-
-
-def _resolve_as_yaml_12() -> None:
-    _Loader.yaml_implicit_resolvers = {
-        first: [pair for pair in pairs if pair[0] not in (BOOLEAN, FLOAT)]
-        for first, pairs in yaml_io.Loader.yaml_implicit_resolvers.items()
-    }
-    number = r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]+)?|[-+]?\.(?:inf|Inf|INF)|\.(?:nan|NaN|NAN)"
-    _Loader.add_implicit_resolver(BOOLEAN, re.compile("^(?:true|True|TRUE|false|False|FALSE)$"), list("tTfF"))
-    _Loader.add_implicit_resolver(FLOAT, re.compile(f"^(?:{number})$"), list("-+.0123456789"))
-
-
-_resolve_as_yaml_12()
+from knarr.ctl.lib.kustomize.scalars import spelled, to_json
+from knarr.formats import yaml_reader
+from knarr.formats.yaml_reader.errors import LimitError
+from knarr.formats.yaml_reader.nodes import FLOW
 
 
 def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
@@ -53,28 +19,48 @@ def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
     name."""
     if re.search(r"\n--- +[^\s#]", text):
         Difference.SEPARATOR.warn(name)
-    # yaml_io.load takes a class and creates the instance itself, so a subclass carries the file's name.
-    loader = type("Loader", (_Loader,), {"source": name})
+    nodes = _compose(name, text, yaml_reader.GO_YAML_3, warn_about(name))
+    documents = [_to_data(name, node) for node in nodes if node.value != {}]
+    if len(documents) == 1 and isinstance(documents[0], dict) and documents[0].get("kind") == "List":
+        documents = documents[0].get("items") or []  # only the items of such a file keep their spelling
+    return [item for data in documents for item in _items(name, data, is_patch)]
+
+
+def load_patch(name: str, text: str) -> list[Any]:
+    """The list of a JSON patch's operations, or else the objects of a strategic merge patch. Raises KustomizeError."""
+    nodes = _compose(name, text, yaml_reader.KUBERNETES, lambda _: None)
+    if nodes and isinstance(nodes[0].value, list):
+        return yaml_reader.load(text, yaml_reader.KUBERNETES, warn_about(name))
+    return load(name, text, is_patch=True)
+
+
+def _compose(name: str, text: str, dialect: yaml_reader.Dialect, warn: yaml_reader.Warn) -> list[yaml_reader.Node]:
     try:
-        documents = [_normalize(data) for data in yaml_io.load(text, loader)]
-    except DecodeError as err:
+        return [node for node in yaml_reader.compose(text, dialect, warn) if node.value is not None]
+    except LimitError as err:
+        # kustomize expands aliases without a limit, so it must not get this file as it would for a KustomizeError.
+        raise CtlError(f"{name}: {err}") from err
+    except yaml_reader.YamlError as err:
         raise KustomizeError(f"{name}: {err}") from err
-    return [item for data in documents if data != {} for item in _items(name, data, is_patch)]
 
 
 def _items(name: str, data: Any, is_patch: bool) -> list[dict[str, Any]]:
     if isinstance(data, dict) and str(data.get("kind", "")).endswith("List") and "items" in data:
-        return [obj for item in data["items"] or [] for obj in _items(name, item, is_patch)]
+        return [obj for item in to_json(data["items"]) or [] for obj in _items(name, item, is_patch)]
     metadata = data.get("metadata") if isinstance(data, dict) else None
     if not is_patch and not (isinstance(metadata, dict) and metadata.get("name") and data.get("kind")):
         raise KustomizeError(f"{name}: not an object: it needs kind and metadata.name")
     return [data]
 
 
-def _normalize(value: object) -> object:
-    """Convert numbers to their form in JSON: 1.0 is 1."""
-    if isinstance(value, dict):
-        return {str(key): _normalize(item) for key, item in value.items()}
+def _to_data(name: str, node: yaml_reader.Node, is_in_flow: bool = False, is_annotations: bool = False) -> object:
+    value = node.value
+    is_flow = node.style == FLOW
     if isinstance(value, list):
-        return [_normalize(item) for item in value]
-    return int(value) if isinstance(value, float) and value.is_integer() and abs(value) < 1e21 else value
+        return [_to_data(name, item, is_flow) for item in value]
+    if not isinstance(value, dict):
+        return spelled(node.text, value, is_in_flow)
+    for member in () if is_annotations else value.values():  # kustomize takes annotations as text
+        for difference in portability.in_member(member):
+            difference.warn(f"{name}: line {member.key.line}")
+    return {key: _to_data(name, member.value, is_flow, key == "annotations") for key, member in value.items()}

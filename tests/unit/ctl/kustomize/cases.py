@@ -190,6 +190,42 @@ metadata: {name: hooks}
 spec: {service: hooks, peers: [hooks, other], queue: jobs, agent: "agent:1"}
 """
 
+SPARSE = """
+apiVersion: v1
+kind: Pod
+metadata:
+  name: NAME
+  annotations:
+  labels:
+spec:
+  nodeName: null
+  subdomain: ~
+  nodeSelector:
+  securityContext: {runAsUser: }
+  initContainers:
+  tolerations:
+  - key: a
+    value:
+  containers:
+  - name: a
+    image: box
+    env:
+    resources:
+      limits:
+"""
+VERSIONS = """apiVersion: batch/v1beta1
+kind: CronJob
+metadata: {name: a}
+spec: {jobTemplate: {spec: {template: {spec: {containers: [ITEM]}}}}}
+---
+{apiVersion: apps/v1beta1, kind: Deployment, metadata: {name: a}, spec: {template: {spec: {containers: [ITEM]}}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: a}
+spec: {volumes: [ITEM], resourceClaims: [ITEM], schedulingGates: [ITEM]}
+"""
+
 CASES = {
     "nothing but order": f"resources: [web.yaml, rights.yaml]\n{WEB}{RIGHTS}",
     "names": f"resources: [web.yaml, rights.yaml]\nnamePrefix: a-\nnameSuffix: -z{GENERATED}{WEB}{RIGHTS}",
@@ -514,4 +550,79 @@ transformers: [namespace.yaml]
 ---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: moved}}
 """,
+    "a component by itself": """
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+configMapGenerator: [{name: extra, literals: [a=b]}]
+""",
+    "keys without a value": f"""
+resources: [objects.yaml]
+images: [{{name: box, newTag: v2}}]
+patches:
+- patch: '{{"apiVersion": "v1", "kind": "Pod", "metadata": {{"name": "merged"}}, "spec": {{"hostname": "a"}}}}'
+- {{target: {{name: converted}}, patch: '[{{"op": "add", "path": "/metadata/annotations/owner", "value": 1}}]'}}
+- patch: '{{"apiVersion": "v1", "kind": "Pod", "metadata": {{"name": "converted"}}, "spec": {{"hostname": "a"}}}}'
+## objects.yaml
+{"---".join(SPARSE.replace("NAME", name) for name in ("untouched", "merged", "converted"))}""",
+    "labels and annotations as text": """
+resources: [objects.yaml]
+patches:
+- {target: {name: targeted}, path: patch.yaml}
+- {path: patch.yaml}
+## patch.yaml
+{apiVersion: v1, kind: Pod, metadata: {name: named, labels: {a: 1, b: null}, annotations: {a: null, e: 1.10}}}
+## objects.yaml
+{apiVersion: v1, kind: Pod, metadata: {name: named, labels: {b: c}, annotations: {a: b, b: 1.10, c: ~, d: 0x10}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: targeted, labels: {b: c}, annotations: {a: b}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: empty, labels: {}, annotations: {}}}
+""",
+    "replacements copy text": """
+resources: [objects.yaml]
+replacements:
+- source: {name: a, fieldPath: spec.empty}
+  targets: [{select: {name: a}, fieldPaths: [spec.text]}]
+- source: {name: a, fieldPath: spec.version}
+  targets: [{select: {name: a}, fieldPaths: [spec.tag, spec.new, metadata.annotations.v], options: {create: true}}]
+- source: {name: a, fieldPath: spec.port}
+  targets: [{select: {name: a}, fieldPaths: [spec.number, spec.ports.0, spec.more.port], options: {create: true}}]
+- sourceValue: "true"
+  targets: [{select: {name: a}, fieldPaths: [spec.flag]}]
+## objects.yaml
+apiVersion: example.test/v1
+kind: Thing
+metadata: {name: a}
+spec: {empty: "", text: a, version: 1.10, tag: a, port: "80", number: 1, flag: false}
+""",
+    "aliases are copies": """
+resources: [objects.yaml]
+images: [{name: box, newName: box-new}]
+replacements: [{sourceValue: b, targets: [{select: {name: a}, fieldPaths: [spec.first.key]}]}]
+## objects.yaml
+{apiVersion: example.test/v1, kind: Thing, metadata: {name: a}, spec: {first: &x {key: a}, second: *x}}
+""",
+    "references from other groups": """
+namePrefix: x-
+resources: [objects.yaml]
+secretGenerator: [{name: keys}]
+## objects.yaml
+{apiVersion: v1, kind: Service, metadata: {name: web}}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web}
+spec: {rules: [{backendRefs: [{name: web}]}]}
+---
+apiVersion: serving.knative.dev/v1
+kind: Service
+metadata: {name: function}
+spec: {template: {spec: {containers: [{env: [{valueFrom: {secretKeyRef: {name: keys}}}]}]}}}
+""",
+    "lists of old and new versions": f"""
+resources: [objects.yaml]
+patches: [{{path: patch.yaml}}]
+## objects.yaml
+{VERSIONS.replace("ITEM", "{name: a}")}## patch.yaml
+{VERSIONS.replace("ITEM", "{name: b}")}""",
 }

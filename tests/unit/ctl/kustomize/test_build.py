@@ -14,6 +14,7 @@ from threading import Thread
 import pytest
 
 from knarr.control.api.codec import yaml_documents
+from knarr.control.api.kinds import KINDS
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize.build import build
 from knarr.ctl.lib.kustomize.resource import KustomizeError
@@ -32,12 +33,29 @@ def write(text: str, top: Path) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_output_matches_kubectl(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_output_matches_kubectl(
+    name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))  # or kubectl would build what knarr refuses
     write(CASES[name], tmp_path)
     reference = subprocess.run([KUBECTL, "kustomize", tmp_path], capture_output=True, timeout=60, check=False)
     assert reference.returncode == 0, reference.stderr.decode()
     assert build(tmp_path) == reference.stdout.decode()
     assert "not portable" not in capsys.readouterr().err
+
+
+def test_every_kind_gets_the_namespace_and_the_merge_of_kubectl(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    objects = [
+        {"apiVersion": kind.api_version, "kind": kind.kind, "metadata": {"name": "a", "finalizers": ["old"]}}
+        for kind in KINDS
+    ]
+    patch = {"target": {"name": "a"}, "patch": "{kind: Any, metadata: {name: a, finalizers: [new]}}"}
+    settings = {"resources": ["all.yaml"], "namespace": "shop", "patches": [patch]}
+    write(f"{json.dumps(settings)}\n## all.yaml\n" + "\n---\n".join(map(json.dumps, objects)), tmp_path)
+    assert build(tmp_path) == subprocess.check_output([KUBECTL, "kustomize", tmp_path], text=True, timeout=60)
 
 
 @pytest.mark.parametrize(
@@ -103,6 +121,32 @@ def test_an_installed_kubectl_builds_what_needs_a_program(tmp_path: Path, monkey
     write(f"resources: ['file://{tmp_path}/none']", top)
     with pytest.raises(KustomizeError, match=r"needs '(kubectl|kustomize) .*', which failed"):
         build(top)
+
+
+def test_an_installed_kubectl_decides_what_knarr_refuses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    inside_json = "replacements: [{sourceValue: b, targets: [{select: {name: a}, fieldPaths: [data.json.key]}]}]"
+    config_map = """{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {json: '{"key": "a"}'}}"""
+    write(f"resources: [a.yaml]\n{inside_json}\n## a.yaml\n{config_map}", tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(KustomizeError, match="unable to find field"):
+        build(tmp_path)
+    monkeypatch.setenv("PATH", str(KUBECTL.parent))
+    assert build(tmp_path) == subprocess.check_output([KUBECTL, "kustomize", tmp_path], text=True, timeout=60)
+    write("resource: [a.yaml]", tmp_path)
+    with pytest.raises(KustomizeError, match=r"unknown field, did you mean resources\?$"):
+        build(tmp_path)
+
+
+@pytest.mark.parametrize("field", ["resources: [a.yaml]", "patches: [{path: a.yaml}]"])
+def test_kubectl_gets_no_file_with_excessive_aliasing(
+    field: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    aliases = "".join(f"a{level + 1}: &a{level + 1} [*a{level}, *a{level}]\n" for level in range(32))
+    write(f"{field}\n## a.yaml\na0: &a0 a\n{aliases}## kubectl\n#!/bin/sh\n", tmp_path)
+    (tmp_path / "kubectl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(CtlError, match="excessive aliasing"):
+        build(tmp_path)
 
 
 @pytest.mark.slow

@@ -36,8 +36,9 @@ CASES = {
 
 @pytest.mark.parametrize("difference", Difference)
 def test_a_difference_from_kustomize_causes_one_warning(
-    difference: Difference, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    difference: Difference, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))  # or kubectl would build what knarr refuses
     kustomization, content = CASES[difference]
     (top := tmp_path / "overlay").mkdir()
     (tmp_path / "kustomization.yaml").write_text("resources: []")

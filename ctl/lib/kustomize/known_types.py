@@ -1,0 +1,48 @@
+"""What kustomize knows about Kubernetes' types. Its schema is that of Kubernetes 1.21, and it asks no cluster. Pure."""
+
+from google.protobuf.descriptor import Descriptor
+
+from knarr.control.api.codec import class_of
+from knarr.control.api.kinds import UnknownKind, by_kind
+from knarr.control.api.serialization.fields import Field, fields_of
+from knarr.ctl.lib.kustomize.resource import Type
+
+_NEWER_GROUPS = ("flowcontrol.apiserver.k8s.io", "resource.k8s.io")
+_NEWER_KINDS = (
+    *("ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding", "CSIStorageCapacity", "VolumeAttributesClass"),
+    *("MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding", "ServiceCIDR", "IPAddress"),
+)
+_NEWER_LISTS = ("resourceClaims", "schedulingGates", "hostIPs", "resourceClaimStatuses", "matchConditions")
+"""The groups and kinds that had no version v1 in that release, and the lists with a merge key that it lacked."""
+
+
+def descriptor_of(type_: Type) -> Descriptor | None:
+    """The descriptor of an object's type. Unknown types have none, so patches replace their lists."""
+    group, version, name = type_
+    if version == "v1beta1" and group != "apps":  # that release still had these, with the same merge keys
+        version = "v1"
+    if version != "v1" or group in _NEWER_GROUPS or name in _NEWER_KINDS:
+        return None
+    try:
+        kind = by_kind(f"{group}/{version}" if group else version, name)
+    except UnknownKind:
+        return None
+    return None if kind.custom else kind.message.DESCRIPTOR
+
+
+def field_of(descriptor: Descriptor | None, member: str) -> Field | None:
+    """The field for a member of an object; None if it is unknown."""
+    if descriptor is None or member in _NEWER_LISTS:
+        return None
+    if (descriptor.name, member) == ("EphemeralContainer", "ports"):  # it had no merge key yet
+        return None
+    entry = fields_of(descriptor).members.get(member)
+    return entry[1] if entry else None
+
+
+def descriptor_in(field: Field | None) -> Descriptor | None:
+    """The descriptor of a field's value, or of the items of its list."""
+    if field is None or field.map or not field.message:
+        return None
+    descriptor: Descriptor = class_of(field.message).DESCRIPTOR
+    return None if fields_of(descriptor).special else descriptor
