@@ -1,16 +1,9 @@
-"""The error of a document that cannot be decoded, and the limits of decoding."""
+"""The error of a document that cannot be decoded."""
 
-import sys
 from collections.abc import Sequence
 
 ERRORS_MAX = 100
 """The maximum number of errors, and of unknown fields, reported for one document."""
-DEPTH_MAX = 1100
-"""How deeply the JSON of an object may nest. A schema with 500 levels of properties fits."""
-TOO_DEEP = f"exceeded max depth: objects and lists may be nested {DEPTH_MAX} levels deep"
-
-# Every program that reads objects walks them recursively, with up to seven calls per level.
-sys.setrecursionlimit(max(sys.getrecursionlimit(), 8 * DEPTH_MAX))
 
 
 class DecodeError(ValueError):

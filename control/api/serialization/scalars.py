@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.formats import quantity, times
-from knarr.control.api.serialization.errors import DEPTH_MAX
-from knarr.control.api.serialization.errors import TOO_DEEP as TOO_DEEP
+from knarr.formats.limits import DEPTH_MAX
+from knarr.formats.limits import TOO_DEEP as TOO_DEEP
 from knarr.formats.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
