@@ -8,6 +8,7 @@ from pathlib import Path
 from knarr.formats.redaction import redact
 from knarr.formats.text import reason
 from knarr.rpc.tls import default_context
+from knarr.rpc.x509.system_cas import system_ca_paths
 
 
 class RegistriesFileError(OSError):
@@ -50,8 +51,7 @@ def system_context() -> ssl.SSLContext:
 
 
 def _system_stamps() -> tuple[tuple[int, int, int], ...]:
-    paths = ssl.get_default_verify_paths()
-    return tuple(stamp(Path(path)) for path in (paths.cafile, paths.capath) if path)
+    return tuple(map(stamp, system_ca_paths()))
 
 
 MISSING_STAMP = (0, 0, 0)

@@ -4,16 +4,14 @@ Python cannot replace OpenSSL's verifier. So OpenSSL proves only that the server
 ``do_handshake`` then verifies the chain. Invariant: no data is read or written before that has succeeded.
 """
 
-import os
 import ssl
-from collections.abc import Iterator
-from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Self
 
 from knarr.rpc.x509.certificate import Certificate, read_bundle
 from knarr.rpc.x509.chains import SERVER_AUTH, UntrustedError, verify
+from knarr.rpc.x509.system_cas import read_system_cas
 
 
 class _Verifying:
@@ -80,7 +78,7 @@ class ClientContext(ssl.SSLContext):
 
     def load_default_certs(self, purpose: ssl.Purpose = ssl.Purpose.SERVER_AUTH) -> None:
         """Trust the system's CAs."""
-        self._roots += read_bundle(b"\n".join(_read_system_files()))
+        self._roots += read_bundle(b"\n".join(read_system_cas()))
 
     def verify_server(self, presented: list[bytes], host: str | None) -> None:
         """Raises SSLCertVerificationError unless these certificates are trusted for the host."""
@@ -96,15 +94,3 @@ class ClientContext(ssl.SSLContext):
             error.verify_message = str(err)
             error.verify_code = 1  # X509_V_ERR_UNSPECIFIED
             raise error from None
-
-
-def _read_system_files() -> Iterator[bytes]:
-    """The bundle and the directories that OpenSSL uses. ``SSL_CERT_FILE`` and ``SSL_CERT_DIR`` replace them."""
-    paths = ssl.get_default_verify_paths()
-    files = [paths.cafile] if paths.cafile else []
-    for directory in os.environ.get(paths.openssl_capath_env, paths.openssl_capath).split(os.pathsep):
-        with suppress(OSError):
-            files += [entry.path for entry in os.scandir(directory) if entry.is_file()]
-    for file in files:
-        with suppress(OSError):
-            yield Path(file).read_bytes()

@@ -23,6 +23,7 @@ from knarr.control.apiserver.store.backends import load_ca_bundle
 from knarr.control.client.http.login import Credentials, Login
 from knarr.cri_runtime.images.client.trust import Trust
 from knarr.rpc.tls import TLS, default_context
+from knarr.rpc.x509 import system_cas
 from knarr.rpc.x509.certificate import Certificate, read_bundle
 from knarr.rpc.x509.chains import SERVER_AUTH, UntrustedError, verify
 
@@ -109,6 +110,23 @@ def test_the_systems_cas_apply_only_without_others(variable: str, tmp_path: Path
     monkeypatch.setenv(variable, str(file if variable == "SSL_CERT_FILE" else file.parent))
     assert is_accepted(chain, default_context(), tmp_path)
     assert not is_accepted(chain, default_context(cadata=Chain("other").bundle.decode()), tmp_path)
+
+
+def test_the_systems_cas_are_the_distributions_and_only_without_those_pythons_own(tmp_path: Path, monkeypatch) -> None:
+    """As on conda's Python, OpenSSL's paths are not the distribution's. Go reads the first bundle that exists."""
+    chains = {name: Chain(name) for name in ("first", "second", "python")}
+    for name, chain in chains.items():
+        (tmp_path / name).write_bytes(chain.bundle)
+    paths = ssl.get_default_verify_paths()._replace(openssl_cafile=str(tmp_path / "python"), openssl_capath="")
+    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
+    monkeypatch.setattr(system_cas, "BUNDLES", [str(tmp_path / name) for name in ("absent", "first", "second")])
+    monkeypatch.setattr(system_cas, "DIRECTORIES", ())
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    for expected in chains:
+        trusted = [name for name, chain in chains.items() if is_accepted(chain, default_context(), tmp_path)]
+        assert trusted == [expected]
+        (tmp_path / expected).unlink()
 
 
 def test_a_client_that_was_accepted_once_needs_its_chain_again(tmp_path: Path) -> None:
