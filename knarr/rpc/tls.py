@@ -45,8 +45,11 @@ class TLS:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.load_cert_chain(self.cert, self.key)
         if self.mutual:
+            from knarr.rpc.client_ca_names import announce_client_cas
+
             context.verify_mode = ssl.CERT_OPTIONAL if self.tokens else ssl.CERT_REQUIRED
             context.load_verify_locations(self.ca)
+            announce_client_cas(context, self.ca)
         if self.mutual and self.go_rules:
             from knarr.rpc.x509.client_certificates import verify_clients
 
