@@ -19,6 +19,8 @@ STDIN, STDOUT, STDERR, ERROR, RESIZE = range(5)
 CLOSE = 255
 """The message ``255, channel`` closes the client's side of that channel. Only v5 defines it; we accept it from all."""
 V5, V4, V1 = "v5.channel.k8s.io", "v4.channel.k8s.io", "channel.k8s.io"
+MESSAGE_DATA_BYTES = 32 << 10
+"""The most data in a message of a server, as in Kubernetes. Some libraries reject a message of more than 64 KiB."""
 
 
 class Messages(Protocol):
@@ -74,13 +76,18 @@ PROTOCOLS = {
 }
 
 
+def split_data(data: bytes) -> list[bytes]:
+    """The parts of ``data`` that fit in a message each. Empty data is one part."""
+    return [data[at : at + MESSAGE_DATA_BYTES] for at in range(0, len(data) or 1, MESSAGE_DATA_BYTES)]
+
+
 def choose(offered: Sequence[str], known: Sequence[str]) -> str | None:
     """The first protocol offered by the client that we support."""
     return next((name for name in offered if name in known), None)
 
 
 class WebSocketChannels:
-    """The server's side of an exec or attach."""
+    """The server's side of the channels."""
 
     def __init__(self, websocket: Messages, protocol: ChannelProtocol) -> None:
         self._websocket = websocket
@@ -104,7 +111,8 @@ class WebSocketChannels:
 
     async def send(self, channel: int, data: bytes) -> None:
         """Send output, waiting while the client is slow."""
-        await self._websocket.send(self._protocol.encode(channel, data), self._protocol.text)
+        for part in split_data(data):
+            await self._websocket.send(self._protocol.encode(channel, part), self._protocol.text)
 
     async def finish(self, outcome: dict[str, object]) -> None:
         """Send the status on the error channel, then close the WebSocket."""

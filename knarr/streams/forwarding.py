@@ -12,7 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 
 from knarr.concurrency.tasks import cancel_and_wait
-from knarr.streams.channels import CLOSE, ChannelProtocol, Messages
+from knarr.streams.channels import CLOSE, ChannelProtocol, Messages, WebSocketChannels
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +38,7 @@ class ChannelForwarder:
     ) -> None:
         self._websocket = websocket
         self._protocol = protocol
+        self._send = WebSocketChannels(websocket, protocol).send
         self._ports = ports
         self._forward_connection = carry
         self._inboxes: list[asyncio.Queue[bytes]] = [asyncio.Queue(INBOX_CHUNKS) for _ in ports]
@@ -94,6 +95,3 @@ class ChannelForwarder:
             if end:
                 ended.add(index)
             await self._inboxes[index].put(data)
-
-    async def _send(self, channel: int, data: bytes) -> None:
-        await self._websocket.send(self._protocol.encode(channel, data), self._protocol.text)

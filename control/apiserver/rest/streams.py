@@ -16,7 +16,7 @@ from knarr.control.relay import Relay
 from knarr.control.tunnel import HijackedResponse
 from knarr.protos.knarr import stream_pb2 as stream
 from knarr.streams import status
-from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1, WebSocketChannels
+from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1, WebSocketChannels, split_data
 from knarr.streams.resize import SizeReader
 
 BASE64 = "base64.binary.k8s.io"
@@ -46,7 +46,7 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
 
 
 async def stream_log(request: web.Request, chunks: AsyncIterator[stream.LogChunk]) -> web.WebSocketResponse:
-    """Respond to ``request`` with a log, one message per chunk. Raises ApiError when there is no log."""
+    """Respond to ``request`` with a log. Raises ApiError when there is no log."""
     first = await anext(chunks, None)  # before the upgrade, while an error can still be an HTTP response
     socket = await accept(request, ("binary.k8s.io", BASE64))
     try:
@@ -64,10 +64,11 @@ async def stream_log(request: web.Request, chunks: AsyncIterator[stream.LogChunk
 
 async def _send_text(socket: web.WebSocketResponse, data: bytes) -> None:
     """Send a part of a log in the form that the client chose."""
-    if socket.ws_protocol == BASE64:
-        await socket.send_str(base64.b64encode(data).decode())
-    else:
-        await socket.send_bytes(data)
+    for part in split_data(data):
+        if socket.ws_protocol == BASE64:
+            await socket.send_str(base64.b64encode(part).decode())
+        else:
+            await socket.send_bytes(part)
 
 
 async def _pump(channels: WebSocketChannels, output: AsyncGenerator[stream.StreamResponse, None]) -> dict[str, Any]:
