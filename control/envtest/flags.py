@@ -64,7 +64,9 @@ def _parser() -> argparse.ArgumentParser:
 
     add("--bind-address", default="127.0.0.1", metavar="IP", help="address to serve on (default %(default)s)")
     add("--secure-port", type=int, default=6443, metavar="PORT", help="port to serve on (default %(default)s)")
-    add_file("--cert-dir", "directory with apiserver.crt and apiserver.key")
+    add_file(
+        "--cert-dir", "directory with apiserver.crt and apiserver.key; self-signed ones are created if it has none"
+    )
     add_file("--tls-cert-file", "server certificate, in place of that in --cert-dir")
     add_file("--tls-private-key-file", "key of --tls-cert-file")
     add_file("--client-ca-file", "CA of client certificates")
@@ -108,7 +110,8 @@ def parse(arguments: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
         _refuse(f"knarr's kube-apiserver does not support {refused[0]}: {REMEDY}")
     if modes := set(args.authorization_mode) - {"RBAC", "Node"}:
         _refuse(f"--authorization-mode={min(modes)} is not supported: use RBAC")
-    if args.cert_dir and not args.tls_cert_file:
+    args.uses_cert_dir = bool(args.cert_dir) and not args.tls_cert_file
+    if args.uses_cert_dir:
         args.tls_cert_file, args.tls_private_key_file = args.cert_dir / "apiserver.crt", args.cert_dir / "apiserver.key"
     if not (args.etcd_servers and args.client_ca_file and args.tls_cert_file and args.tls_private_key_file):
         _refuse("--etcd-servers, --client-ca-file and --cert-dir are required")

@@ -11,6 +11,7 @@ from ipaddress import IPv4Network
 from knarr.control.api.admission.normalization import FEATURE_GATES
 from knarr.control.apiserver import main as apiserver
 from knarr.control.apiserver.auth.issuer import ISSUER
+from knarr.control.envtest.certificate import ensure_certificate
 from knarr.control.envtest.flags import ETCD_PREFIX, changed_flags, select_controllers, select_gates
 from knarr.control.envtest.report import report
 from knarr.control.envtest.unimplemented import IGNORED
@@ -28,6 +29,8 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
         log.warning(warning)
     for flag in changed_flags(args, dict.fromkeys(IGNORED, "")):
         log.info("%s has no effect", flag)
+    if args.uses_cert_dir:
+        ensure_certificate(args.tls_cert_file, args.tls_private_key_file, args.bind_address)
     options = replace(_options_of(args), enabled_gates=gates)
     if not controllers.strip():
         return await apiserver.serve_options(options)

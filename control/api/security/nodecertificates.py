@@ -58,16 +58,16 @@ def request_for(
 
 
 def self_signed(
-    node: str, key: "ec.EllipticCurvePrivateKey", hosts: Sequence[str], begin: "datetime", end: "datetime"
+    subject: str, key: "ec.EllipticCurvePrivateKey", hosts: Sequence[str], begin: "datetime", end: "datetime"
 ) -> bytes:
-    """A self-signed serving certificate, in PEM, for clusters that do not sign kubelet serving certificates."""
+    """A self-signed serving certificate, in PEM, for a server whose certificate no CA signs."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.serialization import Encoding
 
     from knarr.rpc.common_names import common_name
 
-    name = x509.Name([common_name(PREFIX + node)])
+    name = x509.Name([common_name(subject)])
     builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
     builder = builder.serial_number(x509.random_serial_number()).not_valid_before(begin).not_valid_after(end)
     builder = builder.add_extension(x509.SubjectAlternativeName([host_name(host) for host in hosts]), critical=False)

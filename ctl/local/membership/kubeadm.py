@@ -138,7 +138,7 @@ def _self_signed(settings: Settings, key: "ec.EllipticCurvePrivateKey", approves
     now = datetime.now(UTC)
     begin, end = (now - 9 * YEAR, now + YEAR) if approves else (now, now + 10 * YEAR)
     hosts = (settings.node_name, settings.node_ip, "localhost", "127.0.0.1")
-    return nodecertificates.self_signed(settings.node_name, key, hosts, begin, end)
+    return nodecertificates.self_signed(nodecertificates.PREFIX + settings.node_name, key, hosts, begin, end)
 
 
 def next_steps(published: KubeadmConfig) -> Iterator[str]:
