@@ -10,7 +10,7 @@ from knarr.control.api.kind import Kind
 from knarr.control.api.meta import ApiObject, ObjectT
 from knarr.control.api.patching import patch
 from knarr.control.api.serialization.scalars import JSON
-from knarr.control.apiserver.objects.type_errors import kind_of, type_error_message
+from knarr.control.apiserver.objects.type_errors import conversion_error_message, kind_of, type_error_message
 from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
 Unknown = list[tuple[str, str]]
@@ -43,7 +43,8 @@ def apply_patch(kind: Kind, obj: ObjectT, type_: str, body: JSON, unknown: Unkno
         raise invalid(kind, name, [Cause("FieldValueInvalid", err.text, err.path or "patch")]) from err
     except DecodeError as err:
         path, text = err.errors[0]
-        message = type_error_message(content, type(obj), path) if path else text
+        describe = conversion_error_message if type_ == "strategic" else type_error_message
+        message = describe(content, type(obj), path) if path else text
         raise _invalid_result(kind, name, message, err.errors) from err
     if unknown is not None:
         unknown[:] = unknown_fields

@@ -21,7 +21,7 @@ from knarr.control.apiserver.identity import LOCAL, User
 from knarr.control.apiserver.objects import apply, ownership, patching, scale
 from knarr.control.apiserver.objects.reader import Listing, Selection, require_scale
 from knarr.control.apiserver.objects.writer import NOW, WRITE_TRIES, DeleteOptions, Writer
-from knarr.control.apiserver.objects.writes import WriteOptions, resolve_namespace
+from knarr.control.apiserver.objects.writes import WriteOptions, required_version, resolve_namespace
 from knarr.control.apiserver.requests import audit
 from knarr.control.apiserver.requests.request import Attributes, Request
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
@@ -68,7 +68,7 @@ class Registry(Writer):
 
         def replace_object(old: Any) -> Any:
             new = meta.copy_of(desired)
-            keeps_metadata = only_status or not desired.metadata.resourceVersion
+            keeps_metadata = only_status or not required_version(desired)
             if subresource == "status" and not kind.custom and keeps_metadata:
                 # Without a resourceVersion, that metadata may be out of date: keep the stored values.
                 strategy.copy_metadata(new.metadata, old.metadata)

@@ -30,16 +30,21 @@ SYNTAX = {
 }
 """Python's messages for text that is not JSON, and Go's counterparts."""
 UNFINISHED = "unexpected end of JSON input"
+GO_KINDS: dict[type, str] = {str: "string", bool: "bool", int: "int64", float: "float64", list: "slice"}
 DECODED_AS = {"intorstring": "int32", "time": "string", "microtime": "string", "duration": "string"}
 
 
 class Location(NamedTuple):
-    """The target of a path: the struct with the member, the path without items, the Go type, the field's encoding."""
+    """The target of a path: the struct with the member, the path without items, the Go type, the field's encoding.
+
+    ``container`` is map, slice or struct, and empty for a value of any other type.
+    """
 
     struct: str
     members: tuple[str, ...]
     type: str
     special: str = ""
+    container: str = ""
 
 
 def syntax_error_message(data: bytes) -> str:
@@ -84,6 +89,20 @@ def check_written(obj: ApiObject, subresource: str) -> None:
 
 def type_error_message(data: JSON, message: type[Any], path: str) -> str:
     """``json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32``."""
+    return _value_message(*_locate(data, message, path))
+
+
+def conversion_error_message(data: JSON, message: type[Any], path: str) -> str:
+    """``metadata.labels: cannot restore map from string``. Go converts the result of a strategic patch without JSON."""
+    location, value = _locate(data, message, path)
+    if not location.container:
+        return _value_message(location, value)
+    colon = ":" if location.container == "struct" else ""
+    return f"{path}: cannot restore {location.container} from{colon} {GO_KINDS.get(type(value), 'map')}"
+
+
+def _locate(data: JSON, message: type[Any], path: str) -> tuple[Location, JSON]:
+    """The target of a path, and the value that ``data`` has there."""
     inner: Any = message.DESCRIPTOR
     field: Field | None = None
     item_type = ""
@@ -107,7 +126,12 @@ def type_error_message(data: JSON, message: type[Any], path: str) -> str:
             value = _item(value, item)
             location = location._replace(type=item_type)
     special = fields_of(inner).special if location.type == item_type else ""
-    return _value_message(location._replace(special=special), value)
+    container = ""
+    if field is not None and location.type != item_type:
+        container = "map" if field.map else "slice"
+    elif field is not None and field.message and not special:
+        container = "struct"
+    return location._replace(special=special, container=container), value
 
 
 def _item(value: JSON, key: str) -> JSON:

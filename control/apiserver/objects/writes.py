@@ -137,11 +137,12 @@ class Update:
         normalize(self._kind, new)
 
     def _check_version(self, new: ApiObject) -> None:
-        if self._options.needs_version and not new.metadata.resourceVersion:
+        version = required_version(new)
+        if self._options.needs_version and not version:
             message = "Invalid value: 0: must be specified for an update"
             cause = errors.Cause("FieldValueInvalid", message, "metadata.resourceVersion")
             raise errors.invalid(replace(self._kind, kind=self._kind.plural), self.request.name, [cause])
-        check_preconditions(self._kind, self._old, "", new.metadata.resourceVersion)
+        check_preconditions(self._kind, self._old, "", version)
         new.metadata.resourceVersion = self._old.metadata.resourceVersion
 
     def _restore_server_fields(self, new: ApiObject) -> None:
@@ -179,6 +180,11 @@ class UpdatePart(Update):
         recorded = meta.copy_of(new)
         self._restore_server_fields(new)
         managedfields.copy(recorded, new)
+
+
+def required_version(obj: ApiObject) -> str:
+    """The resourceVersion that an update may replace, or "" for any. Kubernetes reads a number, where 0 means none."""
+    return obj.metadata.resourceVersion.lstrip("0")
 
 
 def check_preconditions(kind: Kind, obj: ApiObject, uid: str, version: str) -> None:
