@@ -1,7 +1,8 @@
 """The only reader of YAML. It reads a file as the Go program does for which the file was written. Pure.
 
 libyaml, from which Go's libraries derive, splits the text into events. ``composer`` builds nodes from them, and a
-``Dialect`` names where the programs differ. Importing this package loads PyYAML, which takes milliseconds.
+``Dialect`` names where the programs differ. Every command with a kubeconfig in YAML loads this package, so it
+avoids ``dataclasses``, whose import takes longer than all the rest.
 
 Input that is valid but loses a value, such as a repeated key, is passed to ``warn``. Without ``warn`` it is an error.
 """

@@ -5,7 +5,6 @@ PyYAML's own composer recurses in C, so that a deep document crashes the process
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import yaml
@@ -43,15 +42,15 @@ class _Anchored(NamedTuple):
     height: int
 
 
-@dataclass(slots=True)
 class _Open:
     """A list or mapping whose end has not been read, and the composer's counts at its start."""
 
-    start: Any
-    node_count: int
-    size_bytes: int
-    height: int = 1
-    children: list[Node] = field(default_factory=list)
+    def __init__(self, start: Any, node_count: int, size_bytes: int) -> None:
+        self.start = start
+        self.node_count = node_count
+        self.size_bytes = size_bytes
+        self.height = 1
+        self.children: list[Node] = []
 
 
 class _Composer:

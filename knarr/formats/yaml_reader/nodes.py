@@ -1,6 +1,5 @@
 """A YAML document as it is written, and the options for reading one."""
 
-from dataclasses import dataclass
 from typing import NamedTuple
 
 Scalar = str | int | float | bool | None
@@ -25,18 +24,23 @@ GO_YAML_3 = Dialect(has_word_booleans=False, converts_keys=False, last_key_wins=
 """kind, Compose, Skaffold, and kustomize for its resources, which use version 3 or later."""
 
 
-@dataclass(slots=True, eq=False)
 class Node:
-    """A scalar, a list or a mapping. The keys of ``<<`` are merged, and an alias is the node of its anchor."""
+    """A scalar, a list or a mapping. The keys of ``<<`` are merged, and an alias is the node of its anchor.
 
-    value: "Scalar | list[Node] | dict[str, Member]"
-    line: int
-    tag: str = ""
-    """The tag, if one is written."""
-    style: str = ""
-    """A scalar's quote, ``|`` or ``>``; ``FLOW`` for a list or mapping in brackets. Otherwise it is empty."""
-    text: str = ""
-    """A scalar before its conversion: ``1.10``, where the value is 1.1."""
+    ``tag`` is empty unless one is written. ``style`` is a scalar's quote, ``|`` or ``>``, and ``FLOW`` for a list or
+    mapping in brackets; otherwise it is empty. ``text`` is a scalar as it is written: 1.10, where the value is 1.1.
+    """
+
+    __slots__ = ("line", "style", "tag", "text", "value")
+
+    def __init__(
+        self, value: "Scalar | list[Node] | dict[str, Member]", line: int, tag: str, style: str, text: str = ""
+    ) -> None:
+        self.value = value
+        self.line = line
+        self.tag = tag
+        self.style = style
+        self.text = text
 
     @property
     def is_scalar(self) -> bool:
