@@ -9,13 +9,12 @@ from typing import Any
 
 from google.protobuf.descriptor import Descriptor
 
-from knarr.control.api.groups import SERVED
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import type_name
 from knarr.control.api.serialization.decode import class_of
 from knarr.control.api.serialization.fields import Field, descriptions, fields_of
 from knarr.control.api.support.check import describe_support
-from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata, TypeMeta
+from knarr.protos.k8s.meta_v1_pb2 import ListMeta, PartialObjectMetadata, TypeMeta
 
 Schema = dict[str, Any]
 
@@ -44,21 +43,45 @@ REQUIRED = " Required."
 """The suffix of the comment of a required field."""
 MAP_TYPE = "x-kubernetes-map-type"
 GVK = "x-kubernetes-group-version-kind"
+GO_PACKAGES = {
+    "api.apiextensions": "apiextensions-apiserver.pkg.apis.apiextensions",
+    "api.apiregistration": "kube-aggregator.pkg.apis.apiregistration",
+    "api.metrics": "metrics.pkg.apis.metrics",
+}
+"""Kubernetes names schemas after Go packages, and those of these groups are not in its repository ``api``."""
 
 
-def schemas_of(kinds: Iterable[Kind]) -> dict[str, Schema]:
-    """The schemas of kinds and of every message in them, by name."""
+def schemas_of(
+    kinds: Iterable[Kind], lists: Iterable[Kind] = (), messages: Iterable[type[Any]] = ()
+) -> dict[str, Schema]:
+    """The schemas of kinds, of the lists of some of them, of other messages, and of every message in them, by name."""
     schemas = _Schemas()
     for kind in kinds:
         schemas.add_kind(kind)
+    for kind in lists:
+        schemas.add_list(kind)
+    for message in messages:
+        schemas.add_message(message.DESCRIPTOR)
     return schemas.named
 
 
 def name_of(kind: Kind) -> str:
     """The schema name of a kind. For a custom kind it is derived from the group: ``com.example.stable.v1.CronTab``."""
     if kind.custom is None:
-        return _name(kind.message.DESCRIPTOR)
+        return message_name(kind.message)
     return ".".join([*reversed(kind.group.split(".")), kind.version, kind.kind])
+
+
+def list_name_of(kind: Kind) -> str:
+    """The schema name of a list of the kind's objects."""
+    if kind.custom is None:
+        return message_name(kind.list_message)
+    return name_of(kind).removesuffix(kind.kind) + kind.custom.list_kind
+
+
+def message_name(message: type[Any]) -> str:
+    """The schema name of a message."""
+    return _name(message.DESCRIPTOR)
 
 
 def gvk_of(kind: Kind) -> dict[str, str]:
@@ -68,7 +91,8 @@ def gvk_of(kind: Kind) -> dict[str, str]:
 
 def _name(descriptor: Descriptor) -> str:
     """``io.k8s.api.core.v1.Pod`` for ``k8s.io.api.core.v1.Pod``."""
-    return "io.k8s." + descriptor.full_name.removeprefix("k8s.io.")
+    package, version, name = descriptor.full_name.removeprefix("k8s.io.").rsplit(".", 2)
+    return f"io.k8s.{GO_PACKAGES.get(package, package)}.{version}.{name}"
 
 
 class _Schemas:
@@ -81,14 +105,30 @@ class _Schemas:
     def add_kind(self, kind: Kind) -> None:
         """Add the schema of a kind. A custom kind gets the fields that all objects have."""
         if kind.custom is None:
-            self._add(kind.message.DESCRIPTOR)
+            self.add_message(kind.message.DESCRIPTOR)
             return
         schema = kind.custom.schema
         common = self._members(TypeMeta.DESCRIPTOR, PartialObjectMetadata.DESCRIPTOR)["properties"]
         properties = schema.get("properties", {}) | common
         self.named[name_of(kind)] = {**schema, "properties": properties, GVK: [gvk_of(kind)]}
 
-    def _add(self, message: Descriptor) -> Schema:
+    def add_list(self, kind: Kind) -> None:
+        """Add the schema of a list of a kind's objects."""
+        if kind.custom is None:
+            self.add_message(kind.list_message.DESCRIPTOR)
+            return
+        properties = self._members(TypeMeta.DESCRIPTOR)["properties"]
+        properties["metadata"] = self.add_message(ListMeta.DESCRIPTOR)
+        properties["items"] = {"type": "array", "items": {"$ref": REFERENCE + name_of(kind)}}
+        self.named[list_name_of(kind)] = {
+            "type": "object",
+            "description": f"A list of {kind.kind} objects.",
+            "properties": properties,
+            "required": ["items"],
+            GVK: [gvk_of(kind) | {"kind": kind.custom.list_kind}],
+        }
+
+    def add_message(self, message: Any) -> Schema:
         """Add the schema of a message, and of every message in it. Returns a reference to it."""
         name = _name(message)
         if name not in self.named:
@@ -100,8 +140,9 @@ class _Schemas:
             if not special:
                 typed = type_name(class_of(message.full_name))
                 schema |= self._members(TypeMeta.DESCRIPTOR, message) if typed else self._members(message)
-                if served := [gvk_of(kind) for kind in SERVED if (kind.api_version, kind.kind) == typed]:
-                    schema[GVK] = served
+                if typed:
+                    group, _, version = typed[0].rpartition("/")
+                    schema[GVK] = [{"group": group, "version": version, "kind": typed[1]}]
         return {"$ref": REFERENCE + name}
 
     def _members(self, *messages: Any) -> Schema:
@@ -125,7 +166,7 @@ class _Schemas:
         return {"description": text.removesuffix(REQUIRED) + suffix} if text else {}
 
     def _property(self, field: Field) -> Schema:
-        value = self._add(class_of(field.message).DESCRIPTOR) if field.message else SCALARS[field.scalar]
+        value = self.add_message(class_of(field.message).DESCRIPTOR) if field.message else SCALARS[field.scalar]
         if field.enum:
             value = value | {"enum": sorted(field.enum)}
         map_type = field.list_type.partition("-")[2]

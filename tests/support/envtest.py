@@ -8,6 +8,7 @@ import http.client
 import json
 import os
 import re
+import shutil
 import ssl
 import subprocess
 import tempfile
@@ -39,9 +40,13 @@ def write_certificate(stem: Path, subject: str, *hosts: str, is_rsa: bool = Fals
 
 
 class ControlPlane:
-    """``flags`` are added to those of kube-apiserver, and ``variables`` to its environment."""
+    """``flags`` are added to those of kube-apiserver, and ``variables`` to its environment.
 
-    def __init__(self, assets: Path, *flags: str, **variables: str) -> None:
+    ``serving_ca`` replaces the certificate that envtest creates as the one that clients trust.
+    """
+
+    def __init__(self, assets: Path, *flags: str, serving_ca: Path | None = None, **variables: str) -> None:
+        self._serving_ca = serving_ca
         self._assets, self._flags, self._environment = assets, flags, os.environ | variables
 
     def __enter__(self) -> Self:
@@ -50,7 +55,7 @@ class ControlPlane:
             self.port, store_port = free_port(), free_port()
             self.url, store = f"https://127.0.0.1:{self.port}", f"http://127.0.0.1:{store_port}"
             self.store = store
-            self.ca, _ = write_certificate(directory / "apiserver", "CN=localhost")
+            self.ca = self._serving_ca or write_certificate(directory / "apiserver", "CN=localhost")[0]
             self.admin = write_certificate(directory / "admin", "CN=admin,O=system:masters")
             public, private = write_certificate(directory / "sa-signer", "CN=sa", is_rsa=True)
             self._start(
@@ -104,17 +109,21 @@ class ControlPlane:
 
         until(is_up, max_delay_s=0.02)
 
+    def connect(self, as_admin: bool = True) -> http.client.HTTPSConnection:
+        """A connection with the administrator's certificate, or without one. The caller closes it."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(self.ca)
+        if as_admin:
+            context.load_cert_chain(*self.admin)
+        return http.client.HTTPSConnection("127.0.0.1", self.port, context=context)
+
     def request(
         self, method: str, path: str, body: Any = None, type_: str = "application/json", token: str | None = None
     ) -> tuple[int, Any, list[str]]:
         """The code, body and warnings of a response to the administrator, or to ``token`` ("" is anonymous)."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(self.ca)
-        if token is None:
-            context.load_cert_chain(*self.admin)
         headers = {"Content-Type": type_, "User-Agent": "suite/1.0"}
         headers |= {"Authorization": f"Bearer {token}"} if token else {}
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=context)
+        connection = self.connect(as_admin=token is None)
         return _exchange(connection, method, path, None if body is None else json.dumps(body), headers)
 
     def call(self, method: str, path: str, body: Any = None) -> Any:
@@ -122,6 +131,14 @@ class ControlPlane:
         code, content, _ = self.request(method, path, body)
         assert code < 300, content
         return content
+
+
+def reference_plane(assets: Path, directory: Path, *flags: str) -> ControlPlane:
+    """The kube-apiserver on PATH, with the store of ``assets``. The links to both are created in ``directory``."""
+    (directory / "etcd").symlink_to(assets / "etcd")
+    (directory / "kube-apiserver").symlink_to(shutil.which("kube-apiserver"))
+    without_route = ("--advertise-address=192.0.2.1", "--endpoint-reconciler-type=none")
+    return ControlPlane(directory, *flags, *without_route)
 
 
 def _exchange(connection: http.client.HTTPConnection, *request: Any) -> tuple[int, Any, list[str]]:

@@ -4,10 +4,21 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 import yaml
 
 FILE = Path(__file__).parents[1] / "contract" / "envtest" / "known_differences.yaml"
+
+
+def leaves(value: Any, path: str = "") -> set[str]:
+    """Each scalar and empty container in JSON data, as ``.PATH=VALUE``."""
+    if isinstance(value, float) and value.is_integer():
+        value = int(value)
+    if not value or not isinstance(value, list | dict):
+        return {f"{path}={value!r}"}
+    items = enumerate(value) if isinstance(value, list) else value.items()
+    return {leaf for key, item in items for leaf in leaves(item, f"{path}.{key}")}
 
 
 def unexpected(

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from urllib.parse import unquote
 
-from knarr.control.api.errors import BadRequest, Forbidden
+from knarr.control.api.errors import BadRequest, Details, Forbidden
 from knarr.control.apiserver.auth import rbac
 from knarr.control.apiserver.auth.node_authorizer import is_node_allowed, is_proxy_allowed
 from knarr.control.apiserver.identity import (
@@ -43,7 +43,8 @@ def authorize(user: User, request: Attributes, feed: Feed) -> None:
     audit.record_attributes(user, request)
     _authorized.set((user, request))
     if not is_allowed(user, request, feed):
-        raise Forbidden(forbidden_message(user, request))
+        details = Details(name=request.name, group=request.group, kind=request.resource.partition("/")[0])
+        raise Forbidden(forbidden_message(user, request), details)
 
 
 def is_allowed(user: User, request: Attributes, feed: Feed) -> bool:

@@ -62,6 +62,8 @@ class Entry:
     fairness: Fairness | None = None
     seat: Seat | None = None
     """Its flow control seat."""
+    audit_id: str = ""
+    """The ID that an HTTP response reports. Other requests get one only if they are logged."""
     started_s: float = field(default_factory=time.perf_counter)
 
 
@@ -200,7 +202,7 @@ def _event(entry: Entry, user: "User", attributes: "Attributes", rule: Rule, cod
         "kind": "Event",
         "apiVersion": "audit.k8s.io/v1",
         "level": level,
-        "auditID": str(uuid.uuid4()),
+        "auditID": entry.audit_id or str(uuid.uuid4()),
         "stage": "ResponseComplete",
         "requestURI": entry.uri,
         "verb": attributes.verb,

@@ -9,8 +9,6 @@ from knarr.control.api.custom.definitions import priority
 from knarr.control.api.kind import STORED, Kind
 from knarr.control.api.kinds import Kinds, verbs_of
 
-ADDRESSES = [{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]
-
 # Subresource: the kind of its body (group, version, kind; None: the parent's), and its verbs.
 SUBRESOURCES: dict[str, tuple[tuple[str, str, str] | None, list[str]]] = {
     "status": (None, ["get", "patch", "update"]),
@@ -49,7 +47,8 @@ def _options(kind: Kind, name: str) -> tuple[str, str, str]:
     return (kind.group, kind.version, f"{kind.kind}ProxyOptions" if name == "proxy" else kind.kind)
 
 
-def _subresources(kind: Kind) -> Iterable[tuple[str, tuple[str, str, str], list[str]]]:
+def subresources_of(kind: Kind) -> Iterable[tuple[str, tuple[str, str, str], list[str]]]:
+    """The name, the kind of the body (group, version, kind) and the verbs of each subresource."""
     for name in kind.subresources:
         if name in SUBRESOURCES:
             body, verbs = SUBRESOURCES[name]
@@ -59,9 +58,18 @@ def _subresources(kind: Kind) -> Iterable[tuple[str, tuple[str, str, str], list[
 # -- plain -------------------------------------------------------------------------------------------------------
 
 
-def api_versions() -> dict[str, Any]:
-    """GET /api."""
-    return {"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": ADDRESSES}
+def root_paths(kinds: Kinds, others: Iterable[str]) -> dict[str, Any]:
+    """GET /. ``others`` are the paths outside /api and /apis."""
+    paths = ["/api", "/api/v1", "/apis", *others]
+    for group, versions in groups(kinds).items():
+        paths += [f"/apis/{group}", *(f"/apis/{group}/{version}" for version in versions)]
+    return {"paths": sorted(paths)}
+
+
+def api_versions(address: str) -> dict[str, Any]:
+    """GET /api. ``address`` is the server's host and port."""
+    addresses = [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}]
+    return {"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": addresses}
 
 
 def api_group_list(kinds: Kinds) -> dict[str, Any]:
@@ -108,7 +116,7 @@ def _resources(kind: Kind) -> Iterable[dict[str, Any]]:
         **{name: values for name, values in names.items() if values},
         **({"storageVersionHash": _storage_hash(kind)} if kind.source == STORED else {}),
     }
-    for name, (group, version, body), verbs in _subresources(kind):
+    for name, (group, version, body), verbs in subresources_of(kind):
         group_version = {} if (group, version) == (kind.group, kind.version) else {"group": group, "version": version}
         yield {
             "name": f"{kind.plural}/{name}",
@@ -157,7 +165,7 @@ def _resource_discovery(kind: Kind) -> dict[str, Any]:
         **{name: values for name, values in names.items() if values},
         "subresources": [
             {"subresource": name, "responseKind": _gvk(*body), "verbs": verbs}
-            for name, body, verbs in _subresources(kind)
+            for name, body, verbs in subresources_of(kind)
         ],
     }
 

@@ -9,16 +9,16 @@ from aiohttp import web
 from knarr.control.api.kinds import Kinds
 from knarr.control.apiserver.auth import issuer
 from knarr.control.apiserver.objects.registry import Registry
-from knarr.control.apiserver.rest import discovery, openapi, responses, swagger
+from knarr.control.apiserver.rest import discovery, health, openapi, responses, swagger
 from knarr.control.apiserver.rest.aggregation import Aggregator
 from knarr.control.apiserver.rest.json_cache import dumps
 from knarr.control.apiserver.rest.negotiation import JSON, NotAcceptable, wants_aggregated
 from knarr.control.apiserver.rpc.service import KUBERNETES
-from knarr.installation.release import release
 from knarr.linux.architecture import architecture
 
-COMMIT = release().partition("+")[2]
-"""The commit of the code that runs. It is read once, because an upgrade replaces the files first."""
+OTHER_PATHS = (*health.ENDPOINTS, "/metrics", "/metrics/slis", "/openapi/v2", "/openapi/v3", "/version")
+COMMIT = openapi.RELEASE.partition("+")[2]
+"""The commit of the code that runs."""
 
 
 class Documents:
@@ -30,12 +30,15 @@ class Documents:
 
     def find(self, path: str, request: web.Request) -> web.Response | None:
         """The discovery and OpenAPI documents; None for any other path."""
+        if path == "/":
+            return responses.indented_document(discovery.root_paths(self._kinds, OTHER_PATHS))
         if path in ("/api", "/apis"):
             return self._discovery(path == "/api", request)
         if path == "/openapi/v2":
             return _swagger(self._kinds, request)
         if path == "/openapi/v3":
-            return responses.document(self._others.add_documents(openapi.index(self._kinds)))
+            index = self._others.add_documents(openapi.index(self._kinds))
+            return web.Response(body=dumps(index), content_type=JSON)
         if path in (issuer.CONFIGURATION, issuer.KEYS):
             return self._issuer(path)
         if path.startswith("/openapi/v3/"):
@@ -55,24 +58,25 @@ class Documents:
         signer = self._registry.signer
         if signer is None:
             return None
+        headers = {"Cache-Control": "public, max-age=3600"}
         if path == issuer.CONFIGURATION:
-            return responses.document(signer.configuration())
-        return web.Response(body=dumps(signer.keys()), content_type="application/jwk-set+json")
+            return web.Response(body=dumps(signer.configuration()), content_type=JSON, headers=headers)
+        return web.Response(body=dumps(signer.keys()), content_type="application/jwk-set+json", headers=headers)
 
     def _discovery(self, core_group: bool, request: web.Request) -> web.Response:
         version = wants_aggregated(request.headers.get("Accept", ""))
         if not version:
             if core_group:
-                return responses.document(discovery.api_versions())
+                return responses.document(discovery.api_versions(request.host))
             return responses.document(self._others.extend(discovery.api_group_list(self._kinds)))
         body = _discovery_json(self._kinds, core_group, version, self._kinds.age)
         if not core_group and self._others.serves_any:
             body = dumps(self._others.extend(discovery.aggregated_discovery(self._kinds, core_group, version)))
-        etag = f'"{hashlib.sha256(body).hexdigest()[:32]}"'
+        etag = f'"{hashlib.sha256(body).hexdigest().upper()[:32]}"'
         if request.headers.get("If-None-Match") == etag:
             # A 304 must not change the Content-Type of the response that the client has cached.
-            return web.Response(status=304, headers={"ETag": etag, "Vary": "Accept"})
-        response = web.Response(body=body)
+            return web.Response(status=304, headers={"ETag": etag, "Vary": "Accept", "Cache-Control": "public"})
+        response = responses.JsonResponse(body)
         response.headers["Content-Type"] = (
             f"application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList"
         )
@@ -105,8 +109,9 @@ def _openapi(kinds: Kinds, path: str, request: web.Request) -> web.Response | No
     body = openapi.document(kinds, path)
     if body is None:
         return None
-    response = _cacheable_response(request, body, JSON, openapi.digest(kinds, path))
-    if request.query.get("hash"):
+    digest = openapi.digest(kinds, path)
+    response = _cacheable_response(request, body, JSON, digest)
+    if request.query.get("hash") == digest:  # an outdated hash gets the newest document, which may change again
         response.headers["Cache-Control"] = "public, immutable"
         response.headers["Expires"] = "Fri, 31 Dec 2099 00:00:00 GMT"
     return response

@@ -2,11 +2,14 @@
 
 import asyncio
 import logging
+import re
+import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
+from aiohttp.http import SERVER_SOFTWARE
 
 from knarr.concurrency.offload import compute
 from knarr.concurrency.tasks import cancel_and_wait
@@ -21,6 +24,7 @@ from knarr.control.apiserver.nodes.relay import NodeRelay
 from knarr.control.apiserver.objects import account_tokens, pods
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.objects.request_runner import run_handler
+from knarr.control.apiserver.requests.audit import STREAMED
 from knarr.control.apiserver.requests.request import Attributes, write_options
 from knarr.control.apiserver.rest import bodies, discovery_handler, health, insight, paths, responses
 from knarr.control.apiserver.rest.aggregation import Aggregator
@@ -71,6 +75,7 @@ log = logging.getLogger(__name__)
 
 READS = ("GET", "HEAD", "OPTIONS")
 NOT_SERVED = {("deletecollection", "Namespace")}
+AUDIT_ID = re.compile("[ -~]{1,256}")
 WRITE_OPTIONS = ("fieldManager", "fieldValidation")
 
 # (HTTP method, level or subresource) to (verb, handler).
@@ -154,9 +159,19 @@ async def errors_as_status(request: web.Request, handler: Handler) -> web.Stream
 async def _begin(request: web.Request, response: web.StreamResponse) -> None:
     request[RESPONSE_STARTED] = True
     entry = request.get(ENTRY)
+    response.headers["Audit-Id"] = entry.audit_id if entry else _audit_id(request)
+    response.headers.setdefault("Cache-Control", "no-cache, private")
+    if response.headers.get("Server") == SERVER_SOFTWARE:  # that of a proxied response stays
+        del response.headers["Server"]
     if (seat := (entry and entry.seat) or request.get(SEAT)) is not None:
         response.headers["X-Kubernetes-PF-FlowSchema-UID"] = seat.flow.uid
         response.headers["X-Kubernetes-PF-PriorityLevel-UID"] = seat.flow.level.uid
+
+
+def _audit_id(request: web.Request) -> str:
+    """The ID of a request in the audit log. As in Kubernetes, the client may choose it."""
+    chosen = request.headers.get("Audit-ID", "")
+    return chosen if AUDIT_ID.fullmatch(chosen) else str(uuid.uuid4())
 
 
 class Gateway:
@@ -182,13 +197,26 @@ class Gateway:
 
     def application(self, before: "Middleware | None" = None) -> web.Application:
         """The aiohttp application. Its only route takes every path that the middleware ``before`` does not handle."""
-        middlewares = [errors_as_status] if before is None else [errors_as_status, before]
+        middlewares: list[Middleware] = [self._reformat, errors_as_status]
+        if before is not None:
+            middlewares.append(before)
         app = web.Application(middlewares=middlewares, client_max_size=BODY_BYTES_MAX)
         app.router.add_route("*", "/{path:.*}", self._dispatch)
         app.cleanup_ctx.append(self._watch_api_services)
         app.on_cleanup.append(self._close)
         app.on_response_prepare.append(_begin)
         return app
+
+    @web.middleware
+    async def _reformat(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Give objects, documents and errors the layout that the client asks for."""
+        response = await handler(request)
+        if isinstance(response, responses.JsonResponse):
+            # Only the web UI has its own login. Its scripts gain nothing from the indentation that browsers get.
+            agent = request.headers.get("User-Agent", "") if self._authenticate is None else ""
+            accept = request.headers.get("Accept", "")
+            await responses.reformat(response, accept, request.query.get("pretty", ""), agent)
+        return response
 
     async def _close(self, app: web.Application) -> None:
         await self._backend_proxy.aclose()
@@ -212,11 +240,12 @@ class Gateway:
         if healthy is not None:
             return web.Response(status=healthy[0], text=healthy[1])
         if path == "/version":
-            return responses.document(discovery_handler.version())
+            return responses.indented_document(discovery_handler.version())
         agent = request.headers.get("User-Agent", "")
         trace_id.set(trace_of(request.headers.get("traceparent", "")))
         with self._registry.auditor.audited(str(request.rel_url), request.remote or "", agent) as entry:
             request[ENTRY] = entry
+            entry.audit_id = _audit_id(request)
             if request.method not in READS:
                 await self._registry.write_pacer.take(f"{request.method} {agent}")
             return await run_handler(
@@ -297,6 +326,8 @@ class Gateway:
         kind, fields = target.kind, request.query.get("fieldSelector", "")
         attributes = Attributes.of(verb, kind, target.namespace, target.name, target.subresource, fields)
         authorize(user, attributes, self._registry.feed)
+        if request.method not in READS and target.subresource not in STREAMED:
+            _form(request, kind)  # a write must not take effect if its response would be refused
         write_options.set({name: request.query[name] for name in WRITE_OPTIONS if request.query.get(name)})
         with collect_warnings(kind) as warnings:
             request[WARNINGS] = warnings

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 
 from knarr.control.api.errors import ApiError
 
@@ -30,11 +31,21 @@ class MediaType:
 
 
 def parse_accept(header: str) -> Iterator[MediaType]:
-    """The media types of an Accept header, in the order written."""
+    """The media types of an Accept header, by descending ``q``, then wildcards last, then in the order written."""
+    accepted = []
     for part in header[:ACCEPT_MAX].split(","):
         type_, *parameters = (piece.strip() for piece in part.split(";"))
         pairs = [(name, value) for name, _, value in (item.partition("=") for item in parameters)]
-        yield MediaType(type_.lower(), tuple(pairs))
+        accepted.append(MediaType(type_.lower(), tuple(pairs)))
+    return iter(sorted(accepted, key=_preference))
+
+
+def _preference(accepted: MediaType) -> tuple[float, int]:
+    try:
+        quality = float(accepted.get("q") or 1)
+    except ValueError:
+        quality = 0
+    return -quality, (accepted.type or "*/*").count("*")
 
 
 @dataclass(frozen=True)
@@ -53,15 +64,19 @@ def negotiate(header: str, has_metadata: bool = True) -> Form | None:
 
     Objects without metadata, such as reviews, support no transforms.
     """
+    return _negotiate(header[:ACCEPT_MAX], has_metadata)
+
+
+@lru_cache(maxsize=64)
+def _negotiate(header: str, has_metadata: bool) -> Form | None:
+    """A request negotiates several times, and a client sends the same header in each."""
     transforms = TRANSFORMS if has_metadata else ()
     for accepted in parse_accept(header):
         transform = accepted.get("as")
         if accepted.type in ANY:
             return Form()
-        if accepted.type == JSON and (not transform or transform in transforms):
-            return Form(JSON, transform if accepted.get("g") == "meta.k8s.io" else "")
-        if accepted.type == YAML and not transform:
-            return Form(YAML)
+        if accepted.type in (JSON, YAML) and (not transform or transform in transforms):
+            return Form(accepted.type, transform if accepted.get("g") == "meta.k8s.io" else "")
         if accepted.type == PROTOBUF and not transform and not _accepts_json(header):
             return Form(PROTOBUF)
     return None

@@ -1,21 +1,21 @@
-"""OpenAPI v3 of the served kinds: enough for kubectl's validation, explain and client-side apply. Pure.
-
-Each kind has one path, whose parameters tell clients that the server supports fieldValidation and dryRun.
-"""
+"""OpenAPI v3 of the served kinds, with one document for each group version. Pure."""
 
 import hashlib
 import json
-from functools import lru_cache
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from functools import cache, lru_cache
+from http import HTTPStatus
+from typing import Any
 
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import Kinds
-from knarr.control.api.openapi import GVK, REFERENCE, gvk_of, name_of, schemas_of
+from knarr.control.api.openapi import REFERENCE
 from knarr.control.apiserver.rest.discovery import groups, kinds_in
-from knarr.control.apiserver.rest.paths import path_of
+from knarr.control.apiserver.rest.operations import TEXT, Operation, Parameter, operations_of, schemas_for
+from knarr.installation.release import release
 
-PARAMETERS = ("dryRun", "fieldManager", "fieldValidation")
-"""The parameters of a write that clients look for."""
+RELEASE = release()
+"""It determines the built-in kinds. It is read once, because an upgrade replaces the files first."""
 
 
 def document_paths(kinds: Kinds) -> list[str]:
@@ -34,13 +34,13 @@ def index(kinds: Kinds) -> dict[str, Any]:
 
 
 def digest(kinds: Kinds, path: str) -> str:
-    """The hash of a document, by which clients cache it."""
-    return _cached_document(kinds, path, _identity(kinds, path)).digest
+    """The hash by which clients cache a document. It covers the inputs, so that the index builds no document."""
+    return _digest(kinds, path, kinds.age)
 
 
 def document(kinds: Kinds, path: str) -> bytes | None:
     """GET /openapi/v3/PATH as JSON text; None for a path that has no document."""
-    return _cached_document(kinds, path, _identity(kinds, path)).text if path in document_paths(kinds) else None
+    return _document(kinds, path, digest(kinds, path)) if path in document_paths(kinds) else None
 
 
 def _kinds(kinds: Kinds, path: str) -> list[Kind]:
@@ -49,40 +49,54 @@ def _kinds(kinds: Kinds, path: str) -> list[Kind]:
     return kinds_in(kinds, group, version)
 
 
-def _identity(kinds: Kinds, path: str) -> tuple[int, ...]:
-    """The identities of a document's kinds: a changed custom kind is a new object, though it equals the old one."""
-    return tuple(id(kind) for kind in _kinds(kinds, path))
-
-
-class Document(NamedTuple):
-    """A document and its hash. It keeps its kinds alive, so that no other objects get their identities."""
-
-    text: bytes
-    digest: str
-    kinds: list[Kind]
+@lru_cache(maxsize=1024)
+def _digest(table: Kinds, path: str, age: int) -> str:
+    inputs = hashlib.sha256(f"{RELEASE} {path}".encode())
+    for kind in _kinds(table, path):
+        if kind.custom:
+            inputs.update(f"{kind.kind} {kind.custom.list_kind} {kind.plural} {kind.namespaced}".encode())
+            inputs.update(kind.custom.version.SerializeToString(deterministic=True))
+    return inputs.hexdigest().upper()[:32]
 
 
 @lru_cache(maxsize=256)
-def _cached_document(table: Kinds, path: str, identity: tuple[int, ...]) -> Document:
+def _document(table: Kinds, path: str, digest: str) -> bytes:
     kinds = _kinds(table, path)
+    paths: dict[str, dict[str, Any]] = {}
+    for operation in operations_of(kinds):
+        paths.setdefault(operation.path, {})[operation.method] = _operation(operation)
     spec = {
         "openapi": "3.0.0",
         "info": {"title": "Kubernetes", "version": "v1"},
-        "paths": {path_of(kind, name="{name}"): _operations(kind) for kind in kinds},
-        "components": {"schemas": schemas_of(kinds)},
+        "paths": paths,
+        "components": {"schemas": schemas_for(kinds)},
     }
-    text = json.dumps(spec, separators=(",", ":")).encode()
-    return Document(text, hashlib.sha256(text).hexdigest().upper()[:32], kinds)
+    return json.dumps(spec, separators=(",", ":")).encode()
 
 
-def _operations(kind: Kind) -> dict[str, Any]:
-    parameters = [
-        {"name": name, "in": "query", "schema": {"type": "string", "uniqueItems": True}} for name in PARAMETERS
-    ]
-    body = {"content": {"application/json": {"schema": {"$ref": REFERENCE + name_of(kind)}}}}
-    shared = {GVK: gvk_of(kind), "responses": {"200": {"description": "OK", **body}}}
-    return {
-        "get": {"x-kubernetes-action": "get", **shared},
-        "put": {"x-kubernetes-action": "put", "parameters": parameters, "requestBody": body, **shared},
-        "patch": {"x-kubernetes-action": "patch", "parameters": parameters, "requestBody": body, **shared},
-    }
+def _operation(operation: Operation) -> dict[str, Any]:
+    members = operation.common_members()
+    if operation.parameters:
+        members["parameters"] = [_parameter(parameter) for parameter in operation.parameters]
+    if operation.body is not None:
+        members["requestBody"] = {"content": _content(operation.consumes, operation.body)}
+        if operation.method != "delete":
+            members["requestBody"]["required"] = True
+    content = _content(operation.produces, operation.result)
+    responses = {code: {"description": HTTPStatus(int(code)).phrase, "content": content} for code in operation.codes}
+    members["responses"] = responses | {"401": {"description": "Unauthorized"}}
+    return members
+
+
+@cache
+def _parameter(parameter: Parameter) -> dict[str, Any]:
+    """Thousands of operations share the result."""
+    members: dict[str, Any] = {"name": parameter.name, "in": parameter.location, "description": parameter.description}
+    if parameter.location == "path":
+        members["required"] = True
+    return members | {"schema": {"type": parameter.type, "uniqueItems": True}}
+
+
+def _content(media_types: Sequence[str], name: str) -> dict[str, Any]:
+    schema = {"type": "string"} if name == TEXT else {"$ref": REFERENCE + name}
+    return {media_type: {"schema": schema} for media_type in media_types}

@@ -60,8 +60,12 @@ def _resource(kinds: Kinds, group: str, version: str, rest: list[str], namespace
     return Target(kind, namespace, name, subresource)
 
 
+def root_of(kind: Kind) -> str:
+    """The path of a kind's group version."""
+    return f"/apis/{kind.group}/{kind.version}" if kind.group else f"/api/{kind.version}"
+
+
 def path_of(kind: Kind, namespace: str = "{namespace}", name: str = "") -> str:
-    """The path of a kind's collection, or of an object in it."""
-    root = f"/apis/{kind.group}/{kind.version}" if kind.group else f"/api/{kind.version}"
-    scope = f"/namespaces/{namespace}" if kind.namespaced else ""
-    return f"{root}{scope}/{kind.plural}" + (f"/{name}" if name else "")
+    """The path of a kind's collection, or of an object in it. An empty namespace stands for all."""
+    scope = f"/namespaces/{namespace}" if kind.namespaced and namespace else ""
+    return f"{root_of(kind)}{scope}/{kind.plural}" + (f"/{name}" if name else "")

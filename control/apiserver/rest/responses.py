@@ -16,12 +16,12 @@ from knarr.control.api.meta import ApiObject
 from knarr.control.api.serialization.encode import encode
 from knarr.control.api.status import to_status
 from knarr.control.apiserver.objects.reader import Listing
+from knarr.control.apiserver.rest.indentation import indent, wants_indentation
 from knarr.control.apiserver.rest.json_cache import STORED, JsonCache, dumps
-from knarr.control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form
+from knarr.control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form, negotiate
 from knarr.control.apiserver.rest.tables import partial, row_of, table
 from knarr.protos.k8s.meta_v1_pb2 import Status
 
-NO_CACHE = {"Cache-Control": "no-cache, private"}
 PLAIN = Form()
 """JSON without a transform."""
 PARTIAL = b'"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1"'
@@ -35,13 +35,32 @@ WARNINGS_CHARS_MAX, WARNING_CHARS_MAX = 4096, 256
 T = TypeVar("T")
 
 
-def document(data: object, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
+class JsonResponse(web.Response):
+    """A response with compact JSON, which ``reformat`` adapts to the client."""
+
+    def __init__(self, compact: bytes, status: int = 200, headers: Mapping[str, str] | None = None) -> None:
+        self.compact = compact
+        super().__init__(body=compact + b"\n", status=status, content_type=JSON, headers=headers)
+
+
+def document(data: object, status: int = 200, headers: Mapping[str, str] | None = None) -> JsonResponse:
     """A JSON body."""
-    return _json_response(dumps(data), status, headers)
+    return JsonResponse(dumps(data), status, headers)
 
 
-def _json_response(text: bytes, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
-    return web.Response(body=text, status=status, content_type=JSON, headers={**NO_CACHE, **(headers or {})})
+def indented_document(data: object) -> web.Response:
+    """A JSON body that Kubernetes indents for every client."""
+    return web.Response(body=indent(dumps(data)), content_type=JSON)
+
+
+async def reformat(response: JsonResponse, accept: str, pretty: str, agent: str) -> None:
+    """Convert the body to YAML, or indent it, if the request's Accept, ``pretty`` or User-Agent asks for that."""
+    form = negotiate(accept)
+    if form is not None and form.encoding == YAML:
+        response.body = await compute(lambda: to_yaml(json.loads(response.compact)).encode())
+        response.content_type = YAML
+    elif wants_indentation(pretty, agent, accept):
+        response.body = await compute(indent, response.compact)
 
 
 def error_response(err: errors.ApiError) -> web.Response:
@@ -61,8 +80,8 @@ def status_json(err: errors.ApiError) -> dict[str, Any]:
 
 
 def success_response(kind: Kind, name: str, uid: str = "", code: int = 200) -> web.Response:
-    """A Status that reports success."""
-    status = Status(status="Success", code=code)
+    """A Status that reports success. As in Kubernetes, that of a deletion has no code."""
+    status = Status(status="Success", code=None if code == 200 else code)
     status.details.name, status.details.group, status.details.kind = name, kind.group, kind.plural
     status.details.uid = uid
     return document(to_json(status), code)
@@ -70,7 +89,7 @@ def success_response(kind: Kind, name: str, uid: str = "", code: int = 200) -> w
 
 def stored_response(kind: Kind, obj: ApiObject, form: Form, include: str) -> web.Response:
     """One object as it is stored."""
-    return _json_response(STORED.encode_object(obj)) if form == PLAIN else object_response(kind, obj, form, include)
+    return JsonResponse(STORED.encode_object(obj)) if form == PLAIN else object_response(kind, obj, form, include)
 
 
 def object_response(
@@ -79,8 +98,6 @@ def object_response(
     """One object, as a write returns it. Warnings become headers."""
     if form.encoding == PROTOBUF:
         response = web.Response(body=to_envelope(obj), status=code, content_type=PROTOBUF)
-    elif form.encoding == YAML:
-        response = web.Response(body=to_yaml(obj).encode(), status=code, content_type=YAML)
     else:
         response = document(_object(kind, obj, form, include), code)
     warn(response, warnings)
@@ -119,17 +136,19 @@ async def list_response(kind: Kind, page: Listing, form: Form, include: str, tex
         now = time.time()
         head = table(kind, [], now, include, metadata)
         rows = await _map_in_steps(page.items, lambda obj: _row(kind, obj, now, include, texts))
-        return _json_response(_with_parts(head, "rows", rows))
+        return JsonResponse(_with_parts(head, "rows", rows))
     if form.transform:
         type_meta = {"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}
         parts = await _map_in_steps(page.items, lambda obj: dumps(partial(obj)))
-        return _json_response(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
+        return JsonResponse(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
     type_meta = {"kind": kind.custom.list_kind if kind.custom else f"{kind.kind}List", "apiVersion": kind.api_version}
+    # The items of a custom kind have apiVersion and kind, unlike those of a built-in one.
     if form.encoding == YAML:
-        data = {**type_meta, "metadata": metadata, "items": await _map_in_steps(page.items, encode)}
+        items = await _map_in_steps(page.items, to_json if kind.custom else encode)
+        data = {**type_meta, "metadata": metadata, "items": items}
         return web.Response(body=(await compute(to_yaml, data)).encode(), content_type=YAML)
-    parts = await _map_in_steps(page.items, texts.of)
-    return _json_response(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
+    parts = await _map_in_steps(page.items, texts.encode_object if kind.custom else texts.of)
+    return JsonResponse(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
 
 
 def _row(kind: Kind, obj: ApiObject, now_s: float, include: str, texts: JsonCache) -> bytes:

@@ -9,15 +9,22 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from functools import cache, lru_cache
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from knarr.control.api.groups import SERVED
-from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import Kinds
-from knarr.control.api.openapi import GVK, REFERENCE, gvk_of, name_of, schemas_of
+from knarr.control.api.openapi import GVK, REFERENCE, Schema
 from knarr.control.apiserver.rest.negotiation import ANY, JSON, parse_accept
-from knarr.control.apiserver.rest.openapi import PARAMETERS
-from knarr.control.apiserver.rest.paths import path_of
+from knarr.control.apiserver.rest.operations import (
+    DISCOVERY_MESSAGES,
+    TEXT,
+    Operation,
+    Parameter,
+    group_operations,
+    operations_of,
+    schemas_for,
+)
 from knarr.protos.k8s import openapi_v2_pb2 as pb
 
 if TYPE_CHECKING:
@@ -70,7 +77,8 @@ def document(kinds: Kinds) -> Document:
 @lru_cache(maxsize=2)
 def _document(kinds: Kinds, age: int) -> Document:
     fixed, fixed_bytes = _built_in()
-    custom = _part(kind for kind in kinds.served() if kind.custom)
+    custom_kinds = [kind for kind in kinds.served() if kind.custom]
+    custom = _part(operations_of(custom_kinds), schemas_for(custom_kinds))
     for name in custom.definitions.keys() & fixed.definitions.keys():
         del custom.definitions[name]
     merged = {**HEAD, "paths": fixed.paths | custom.paths, "definitions": fixed.definitions | custom.definitions}
@@ -82,28 +90,49 @@ def _document(kinds: Kinds, age: int) -> Document:
 @cache
 def _built_in() -> tuple[Part, bytes]:
     """The part of the built-in kinds, which never changes, and its binary form."""
-    part = _part(SERVED)
+    operations = [*group_operations(SERVED), *operations_of(SERVED)]
+    part = _part(operations, schemas_for(SERVED, DISCOVERY_MESSAGES))
     return part, pb.Document(swagger=HEAD["swagger"], info=HEAD["info"]).SerializeToString() + _binary(part)
 
 
-def _part(kinds: Iterable[Kind]) -> Part:
-    kinds = list(kinds)
-    definitions = {name: _to_v2(schema) for name, schema in schemas_of(kinds).items()}
+def _part(operations: Iterable[Operation], schemas: Mapping[str, Schema]) -> Part:
+    definitions = {name: _to_v2(schema) for name, schema in schemas.items()}
     for name in definitions.keys() & ONLY_TEXT:
         definitions[name]["type"] = "string"
-    return Part({path_of(kind, name="{name}"): _operations(kind) for kind in kinds}, definitions)
+    paths: dict[str, dict[str, Any]] = {}
+    for operation in operations:
+        paths.setdefault(operation.path, {})[operation.method] = _operation(operation)
+    return Part(paths, definitions)
 
 
-def _operations(kind: Kind) -> dict[str, Any]:
-    schema = {"$ref": DEFINITIONS + name_of(kind)}
-    parameters = [{"name": name, "in": "query", "type": "string", "uniqueItems": True} for name in PARAMETERS]
-    body = {"name": "body", "in": "body", "required": True, "schema": schema}
-    shared = {"responses": {"200": {"description": "OK", "schema": schema}}, GVK: gvk_of(kind)}
-    return {
-        "get": {"x-kubernetes-action": "get", **shared},
-        "put": {"x-kubernetes-action": "put", "parameters": [body, *parameters], **shared},
-        "patch": {"x-kubernetes-action": "patch", "parameters": [body, *parameters], **shared},
-    }
+def _operation(operation: Operation) -> dict[str, Any]:
+    members = operation.common_members()
+    members |= {"consumes": operation.consumes, "produces": operation.produces, "schemes": ["https"]}
+    parameters = [_parameter(parameter) for parameter in operation.parameters]
+    if operation.body is not None:
+        body: dict[str, Any] = {"name": "body", "in": "body", "schema": _reference(operation.body)}
+        if operation.method != "delete":
+            body["required"] = True
+        parameters.append(body)
+    if parameters:
+        members["parameters"] = parameters
+    schema = _reference(operation.result)
+    responses = {code: {"description": HTTPStatus(int(code)).phrase, "schema": schema} for code in operation.codes}
+    members["responses"] = responses | {"401": {"description": "Unauthorized"}}
+    return members
+
+
+@cache
+def _parameter(parameter: Parameter) -> dict[str, Any]:
+    """Thousands of operations share the result."""
+    members: dict[str, Any] = {"name": parameter.name, "in": parameter.location, "description": parameter.description}
+    if parameter.location == "path":
+        members["required"] = True
+    return members | {"type": parameter.type, "uniqueItems": True}
+
+
+def _reference(name: str) -> Schema:
+    return {"type": "string"} if name == TEXT else {"$ref": DEFINITIONS + name}
 
 
 # -- from version 3 to version 2 ---------------------------------------------------------------------------------
@@ -160,19 +189,24 @@ def _binary(part: Part) -> bytes:
 
 
 def _fill_operation(message: pb.Operation, operation: Mapping[str, Any]) -> None:
+    message.description = operation["description"]
+    message.operation_id = operation["operationId"]
+    for name in ("tags", "consumes", "produces", "schemes"):
+        getattr(message, name).extend(operation[name])
     for parameter in operation.get("parameters", ()):
         entry = message.parameters.add().parameter
         if parameter["in"] == "body":
             plain = {name: value for name, value in parameter.items() if name != "schema"}
             entry.body_parameter.MergeFrom(pb.BodyParameter(**plain, schema=_schema(parameter["schema"])))
         else:
-            query = entry.non_body_parameter.query_parameter_sub_schema
+            target = getattr(entry.non_body_parameter, f"{parameter['in']}_parameter_sub_schema")
             for name, value in parameter.items():
-                setattr(query, _snake(name), value)
+                setattr(target, _snake(name), value)
     for code, definition in operation["responses"].items():
         response = message.responses.response_code.add(name=code).value.response
         response.description = definition["description"]
-        response.schema.schema.CopyFrom(_schema(definition["schema"]))
+        if "schema" in definition:
+            response.schema.schema.CopyFrom(_schema(definition["schema"]))
     _add_extensions(message, operation)
 
 
@@ -214,6 +248,7 @@ def _add_extensions(message: Any, data: Mapping[str, Any]) -> None:
             message.vendor_extension.add(name=name, value=pb.Any(yaml=json.dumps(value)))
 
 
+@lru_cache(maxsize=128)
 def _snake(name: str) -> str:
     """``uniqueItems`` as ``unique_items``."""
     return re.sub("[A-Z]", lambda match: f"_{match[0].lower()}", name)

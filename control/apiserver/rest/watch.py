@@ -67,7 +67,7 @@ async def stream_events(
     """Respond to ``request`` with ``events``. An error during the stream becomes the last event, of type ERROR."""
     if request.headers.get("Upgrade", "").lower() == "websocket":
         return await _stream_messages(request, events, renderer, timeout_s)
-    response = web.StreamResponse(headers={"Content-Type": JSON, "Cache-Control": "no-cache, private"})
+    response = web.StreamResponse(headers={"Content-Type": JSON})
     response.enable_chunked_encoding()
     await response.prepare(request)
 

@@ -124,3 +124,86 @@ api:
     ^\w+ (compile|run) \S*(distinct|slice|sortBy|reverse|range)\(
   reason: New rules can use CEL's list extension only in later versions.
   versions: ["1.34"]
+
+# test_wire.py reports "ASPECT of REQUEST: knarr [...], Kubernetes [...]".
+wire:
+- match: '^(headers|layout|content) of GET (\$MAPS/absent|\$MAPS\?watch=true|\$BOAT) \| Accept: \$PROTOBUF: '
+  reason: Errors and watches are never protobuf. Go's clients decode a response by its Content-Type.
+- match: '^(headers|layout|content) of GET \$MAP \| Accept: \$PROTOBUF, application/json: '
+  reason: A client that accepts both protobuf and JSON gets JSON, which knarr caches.
+- match: '^headers of GET \$LARGE \| Accept-Encoding: gzip: knarr \[\]'
+  reason: Only OpenAPI documents are compressed. On loopback, compression takes more time than it saves.
+- match: '^content of .*(\$TABLE|as=Table;v=v1(beta1)?;).*columnDefinitions.0.description'
+  reason: The columns of built-in kinds have no descriptions, their cells are strings, and every Table has the version v1.
+- match: '^content of GET \$BOATS.*: knarr \[\], Kubernetes \["\.0\.metadata\.continue=''''"\]$'
+  reason: The last page of a list has no continue token, instead of an empty one.
+- match: '^content of POST .*: knarr \[\], Kubernetes \["\.0\.metadata\.resourceVersion=''0''"\]$'
+  reason: The result of a dry run does not repeat the resourceVersion 0.
+- match: '^content of .*: knarr \[\], Kubernetes \[''\.0\.details=\{\}''\]$'
+  reason: A Status omits empty details.
+- match: '^(headers|layout|content) of (GET /(absent|apis/absent|livez/absent|openapi/v3/apis/absent/v1)|.* Accept: text/html(?!,).*): '
+  reason: Every error is a Status. Kubernetes' routers send text, nothing, or a Status in their own words.
+- match: '^content of (PATCH .*415: Unsupported|DELETE .*"preconditions"|PATCH .*\$STRATEGIC .*causes\.0\.field=''patch'')'
+  reason: These errors have the same status in other words. For a patch, knarr names the field instead of quoting it all.
+- match: '^status of .*resourceVersion(=x|": "x"|": "-1").*Kubernetes \[''500''\]$'
+  reason: Kubernetes fails on a resourceVersion that is not a number. knarr ignores it in a get, and reports a conflict.
+- match: '^status of (GET .*|HEAD /api|POST /version): knarr \[''200''\], Kubernetes \[''40[056]''\]$'
+  reason: knarr serves some reads with an unusual method, parameter or Accept header that Kubernetes refuses.
+  at_most: 12
+- match: '^status of PATCH \$(BOAT|LEASE).*"0"\}\}: knarr \[''200''\], Kubernetes \[''422''\]$'
+  reason: A patch that sets the resourceVersion 0 is unconditional even for kinds whose updates need a version.
+- match: '^(framing|content) of GET \$MAP\?watch=true: '
+  reason: knarr watches a single object, where Kubernetes ignores the parameter.
+- match: '^status of POST /api: knarr \[''404''\]'
+  reason: A document is not found with any method but GET and HEAD.
+- match: '^status of GET /openapi/v3/.*hash=outdated: knarr \[''200''\], Kubernetes \[''301''\]$'
+  reason: An outdated hash gets the newest document without a redirect.
+- match: '^(headers|layout) of GET /openapi/v3[: ].*(text/plain|\[''text''\])'
+  reason: Kubernetes sends the JSON of the OpenAPI index as text/plain.
+- match: '^headers of GET /openapi/.*: knarr \[''vary: Accept, Accept-Encoding''\], Kubernetes \[''accept-ranges: bytes'', ''last-modified: 0'', ''vary: Accept''\]$'
+  reason: OpenAPI documents are cached only by their ETag, are not served in ranges, and can be compressed.
+- match: '^headers of .*: knarr \[\], Kubernetes \[''x-content-type-options: nosniff''\]$'
+  reason: Go adds this header for browsers to some responses.
+- match: '^headers of .*: knarr \[\], Kubernetes \[''x-kubernetes-pf-flowschema-uid: 0'', ''x-kubernetes-pf-prioritylevel-uid: 0''\]$'
+  reason: A request that has no route is refused before it gets a priority level.
+  at_most: 5
+- match: '^headers of GET /metrics: .*escaping=underscores'
+  reason: Prometheus' Go library adds a parameter and a header that scrapers do not need.
+
+# It reports "FORM GROUP_VERSION RESOURCE: ..." for discovery.
+discovery:
+- match: '^\w+ /api/v1 bindings: only Kubernetes$'
+  reason: A scheduler must use the subresource pods/binding.
+- match: '^\w+ /apis/metrics.k8s.io/v1beta1 \w+: only knarr$'
+  reason: The metrics API is built in.
+- match: ' mutatingadmissionpolic(ies|ybindings): only knarr$'
+  reason: Before 1.36, mutating admission policies need a feature gate.
+  versions: ['1.34']
+- match: '^aggregated .*: knarr \[("\.responseKind\.(group|version)=''[^'']+''"(, )?)+\], Kubernetes \[("\.responseKind\.(group|version)=''''"(, )?)+\]$'
+  reason: Kubernetes leaves the group and version of a built-in kind empty if they are those of its resource.
+- match: '^plain /apis/(apiextensions|resource|storage).k8s.io/v1 \w+: knarr \["\.storageVersionHash=[^,]*, Kubernetes [^,]*$'
+  reason: Kubernetes stores these kinds in a beta version.
+  at_most: 6
+- match: '^\w+ /apis/wire.test/v1 boats: knarr \[("\.verbs\.\d=''\w+''"(, )?)+\], Kubernetes \[("\.verbs\.\d=''\w+''"(, )?)+\]$'
+  reason: The verbs of a custom kind are sorted, like those of a built-in one.
+
+# It reports "DOCUMENT METHOD PATH: ..." for OpenAPI.
+openapi:
+- match: 'post /api/v1/namespaces/\{namespace\}/bindings: only Kubernetes$'
+  reason: A scheduler must use the subresource pods/binding.
+- match: '^v2 get /(version|.well-known/openid-configuration|openid/v1/jwks)/: only Kubernetes$'
+  reason: Only the paths below /api and /apis are described.
+- match: ' /apis/metrics.k8s.io/\S*: only knarr$'
+  reason: The metrics API is built in.
+- match: '/mutatingadmissionpolic(ies|ybindings)\S*: only knarr$'
+  reason: Before 1.36, mutating admission policies need a feature gate.
+  versions: ['1.34']
+- match: ': knarr \[\], Kubernetes \[[^,]*protobuf;stream=watch[^,]*\]$'
+  reason: Watches are never protobuf.
+- match: '/proxy\S*: knarr \[\], Kubernetes \[(.\.parameters\.query\.path\.[^,]*(, )?)+\]$'
+  reason: Kubernetes lists a query parameter for the path of a proxy request, which it takes only from the URL's path.
+- match: ' /apis/wire.test/(?!.*(operationId|only ))'
+  reason: >-
+    Custom kinds are described like built-in ones. Kubernetes omits the options of deletecollection and the status 201
+    of a patch, lists resourceVersion for a get, and gives the subresource scale the kind of its object.
+  at_most: 16

@@ -4,11 +4,8 @@ Each request changes one field of an object in the directory ``generated``, or c
 All are dry runs, so they are independent of each other. The reference is the kube-apiserver on PATH.
 """
 
-import http.client
 import json
 import re
-import shutil
-import ssl
 import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -18,8 +15,8 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 from support.api_mutations import mutate, mutations, without_dumps
-from support.envtest import ControlPlane
-from support.known_differences import unexpected
+from support.envtest import ControlPlane, reference_plane
+from support.known_differences import leaves, unexpected
 from support.waiting import until
 
 pytestmark = pytest.mark.needs("kube-apiserver")
@@ -64,10 +61,7 @@ class Server:
     """A persistent connection to a control plane."""
 
     def __init__(self, plane: ControlPlane) -> None:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(plane.ca)
-        context.load_cert_chain(*plane.admin)
-        self.connection = http.client.HTTPSConnection("127.0.0.1", plane.port, context=context)
+        self.connection = plane.connect()
 
     def send(self, request: Request) -> tuple[int, Any, list[str]]:
         headers = {"Content-Type": request.content_type, "User-Agent": "suite"}
@@ -120,11 +114,8 @@ def definition(properties: dict) -> dict:
 @pytest.fixture
 def servers(assets: Path, tmp_path: Path) -> Iterator[list[Server]]:
     """knarr and kube-apiserver, with the valid objects."""
-    (tmp_path / "etcd").symlink_to(assets / "etcd")
-    (tmp_path / "kube-apiserver").symlink_to(shutil.which("kube-apiserver"))
-    without_route = ("--advertise-address=192.0.2.1", "--endpoint-reconciler-type=none")
     gates = f"--feature-gates={','.join(f'{gate}=true' for gate in GATES)}"
-    with ControlPlane(tmp_path, gates, *without_route) as reference, ControlPlane(assets) as ours, ExitStack() as stack:
+    with reference_plane(assets, tmp_path, gates) as reference, ControlPlane(assets) as ours, ExitStack() as stack:
         both = [Server(ours), Server(reference)]
         for server in both:
             stack.enter_context(closing(server.connection))
@@ -202,15 +193,6 @@ def fact_differences(servers: list[Server]) -> Iterator[str]:
         for fact, value in theirs[name].items():
             if ours[name].get(fact) != value:
                 yield f"fact {fact} {name}: knarr {ours[name].get(fact)}, Kubernetes {value}"
-
-
-def leaves(value: Any, path: str = "") -> set[str]:
-    if isinstance(value, float) and value.is_integer():
-        value = int(value)
-    if not value or not isinstance(value, list | dict):
-        return {f"{path}={value!r}"}
-    items = enumerate(value) if isinstance(value, list) else value.items()
-    return {leaf for key, item in items for leaf in leaves(item, f"{path}.{key}")}
 
 
 def aspects(code: int, body: dict, warnings: list[str]) -> dict[str, set[str]]:

@@ -8,7 +8,7 @@ import pytest
 from knarr.control.api.codec import from_json
 from knarr.control.api.custom.definitions import kinds_of
 from knarr.control.api.kinds import Kinds
-from knarr.control.apiserver.rest import swagger
+from knarr.control.apiserver.rest import openapi, swagger
 from knarr.protos.k8s import openapi_v2_pb2 as pb
 
 TAB = "com.example.stable.v1.CronTab"
@@ -51,6 +51,18 @@ def test_a_custom_kinds_schema_is_published_until_the_kind_is_removed() -> None:
     assert after.digest != before.digest and TAB not in json.loads(after.json)["definitions"]
 
 
+def test_the_hash_of_a_version_3_document_changes_exactly_with_its_content() -> None:
+    kinds = Kinds()
+    path = "apis/stable.example.com/v1"
+    states = []
+    for spec in (SPEC, {"type": "object"}, SPEC):
+        define_crontabs(kinds, {"type": "object", "properties": {"spec": spec}})
+        assert json.loads(openapi.document(kinds, path))["components"]["schemas"][TAB]["properties"]["spec"] == spec
+        states.append(openapi.index(kinds)["paths"])
+    assert [name for name in states[0] if states[0][name] != states[1][name]] == [path]
+    assert states[2] == states[0]
+
+
 def test_properties_are_omitted_where_unknown_fields_are_preserved() -> None:
     members = {"properties": {"a": {"type": "string"}}}
     unknown = {"x-kubernetes-preserve-unknown-fields": True}
@@ -82,6 +94,7 @@ def test_the_protobuf_form_matches_the_json_form() -> None:
     assert (sizes.max_items, sizes.items.schema[0].minimum) == (3, 1)
     (path,) = (entry.value for entry in message.paths.path if entry.name == "/api/v1/nodes/{name}")
     names = [entry.parameter.non_body_parameter.query_parameter_sub_schema.name for entry in path.patch.parameters]
+    assert path.delete.operation_id == "deleteCoreV1Node"
     assert "dryRun" in names and path.patch.vendor_extension[1].name == "x-kubernetes-group-version-kind"
 
 

@@ -1,0 +1,42 @@
+"""Decides whether a client gets indented JSON, and indents it as Go does. Pure."""
+
+import re
+
+from knarr.control.apiserver.rest.negotiation import parse_accept
+
+TRUE = ("1", "t", "T", "true", "True", "TRUE")
+"""The values that Go's ParseBool reads as true."""
+INTERACTIVE_AGENTS = ("curl", "Wget", "Mozilla")
+DEPTH_MAX = 100
+"""Deeper levels are not indented further. Otherwise a small object could make a response of gigabytes."""
+TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"|\{\}|\[\]|[][{},:]|[^][{},:"\n]+')
+LINE_BREAKS = [b"\n" + b"  " * depth for depth in range(DEPTH_MAX + 1)]
+
+
+def wants_indentation(pretty: str, agent: str, accept: str) -> bool:
+    """``pretty`` is the parameter of the query. Without it, command-line tools and browsers get indented JSON."""
+    if "pretty" in accept and next(parse_accept(accept)).get("pretty") == "1":
+        return True
+    return pretty in TRUE if pretty else agent.startswith(INTERACTIVE_AGENTS)
+
+
+def indent(compact: bytes) -> bytes:
+    """JSON text with each member and item on its own line.
+
+    It is not parsed, because the C parser would block all other requests for the length of a long list.
+    """
+    text = bytearray()
+    depth = 0
+    for match in TOKEN.finditer(compact):
+        token = match[0]
+        if token in (b"}", b"]"):
+            depth -= 1
+            text += LINE_BREAKS[min(depth, DEPTH_MAX)]
+        text += token
+        if token in (b"{", b"["):
+            depth += 1
+        if token in (b"{", b"[", b","):
+            text += LINE_BREAKS[min(depth, DEPTH_MAX)]
+        elif token == b":":
+            text += b" "
+    return bytes(text)

@@ -1,0 +1,203 @@
+# The requests of test_wire.py, as "METHOD PATH | HEADER: VALUE | ... | BODY". The test fills in the $VARIABLES.
+# They run in this order, and writes are dry runs unless a later request needs their result.
+# Of a watch without timeoutSeconds, only the first event is read.
+
+layout:
+- GET $MAP
+- GET $MAP?pretty=true
+- GET $MAP?pretty=1
+- GET $MAP?pretty=T
+- GET $MAP?pretty=yes
+- GET $MAP?pretty=
+- 'GET $MAP?pretty= | User-Agent: curl/8.5.0'
+- 'GET $MAP?pretty=false | User-Agent: curl/8.5.0'
+- 'GET $MAP?pretty=yes | User-Agent: curl/8.5.0'
+- 'GET $MAP | User-Agent: curl/8.5.0'
+- 'GET $MAP | User-Agent: Wget/1.21'
+- 'GET $MAP | User-Agent: Mozilla/5.0 (X11; Linux x86_64)'
+- 'GET $MAP | User-Agent: libcurl/8.5.0'
+- 'GET $MAP | Accept: application/json;pretty=1'
+- GET $MAPS
+- GET $MAPS?pretty=true
+- GET $MAPS?pretty=true&labelSelector=absent
+- GET $MAPS/absent
+- GET $MAPS/absent?pretty=true
+- GET $BOAT
+- GET $BOAT?pretty=true
+- GET $BOATS
+- GET $BOATS?pretty=true
+- 'GET $MAPS?pretty=true | Accept: $TABLE'
+- 'GET $MAP?pretty=true | Accept: application/yaml'
+- 'POST $MAPS?dryRun=All&pretty=true | {"metadata": {"name": "new"}}'
+- 'POST $MAPS?dryRun=All&pretty=true | {"metadata": {"name": "NEW"}}'
+- DELETE $MAP?dryRun=All&pretty=true
+- GET $MAPS?watch=true&pretty=true
+- 'GET $MAPS?watch=true | User-Agent: curl/8.5.0'
+- GET /version
+- 'GET /version | User-Agent: curl/8.5.0'
+- 'GET /api | User-Agent: curl/8.5.0'
+- 'GET /apis/apps | User-Agent: curl/8.5.0'
+- GET /apis/apps/v1?pretty=true
+- 'GET /apis?pretty=true | Accept: $AGGREGATED'
+- 'GET /openapi/v3 | User-Agent: curl/8.5.0'
+- 'GET /openapi/v3/apis/policy/v1 | User-Agent: curl/8.5.0'
+- 'GET $MAP | User-Agent: curl/8.5.0 | Authorization: Bearer invalid'
+- 'GET $MAP | User-Agent: curl/8.5.0 | Impersonate-User: nobody'
+
+formats:
+- 'GET $MAP | Accept: application/yaml'
+- 'GET $MAPS | Accept: application/yaml'
+- 'GET $MAPS/absent | Accept: application/yaml'
+- 'GET $BOATS | Accept: application/yaml'
+- 'GET /api | Accept: application/yaml'
+- 'GET /apis/apps/v1 | Accept: application/yaml'
+- 'DELETE $MAP?dryRun=All | Accept: application/yaml'
+- 'GET $MAP | Accept: $PROTOBUF'
+- 'GET $MAPS | Accept: $PROTOBUF'
+- 'GET $MAPS/absent | Accept: $PROTOBUF'
+- 'GET $MAP | Accept: $PROTOBUF, application/json'
+- 'GET $BOAT | Accept: $PROTOBUF'
+- 'GET $BOAT | Accept: $PROTOBUF, application/json'
+- 'GET $MAP | Accept: application/cbor, application/json'
+- 'GET $MAP | Accept: text/html'
+- 'GET $MAP | Accept: text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8'
+- 'GET $MAP | Accept: application/json;q=0.5, application/yaml'
+- 'GET $MAP | Accept: */*, application/yaml'
+- 'GET $MAP | Accept: application/*'
+- 'GET $MAP | Accept: application/json; charset=utf-8'
+- 'GET $MAP | Accept: $TABLE'
+- 'GET $MAPS?includeObject=None | Accept: $TABLE'
+- 'GET $MAPS?includeObject=Object | Accept: $TABLE'
+- 'GET $MAPS?includeObject=All | Accept: $TABLE'
+- 'GET $MAP | Accept: application/json;as=Table;v=v1beta1;g=meta.k8s.io'
+- 'GET $MAP | Accept: application/json;as=Table;v=v2;g=meta.k8s.io'
+- 'GET $MAP | Accept: application/json;as=Table'
+- 'GET $MAP | Accept: application/yaml;as=Table;v=v1;g=meta.k8s.io'
+- 'GET $MAP | Accept: $METADATA'
+- 'GET $MAPS | Accept: $METADATA'
+- 'GET $MAP | Accept: application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io'
+- 'GET $MAPS | Accept: application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io'
+- 'GET $MAPS?watch=true | Accept: application/json;stream=watch'
+- 'GET $MAPS?watch=true | Accept: $PROTOBUF'
+- 'GET $MAPS?watch=true | Accept: application/yaml'
+- 'POST $MAPS?dryRun=All | Content-Type: application/yaml | {metadata: {name: new}}'
+- 'POST $MAPS?dryRun=All | Content-Type: application/json; charset=utf-8 | {"metadata": {"name": "new"}}'
+- 'POST $MAPS?dryRun=All | Content-Type: application/x-www-form-urlencoded | {"metadata": {"name": "new"}}'
+- 'POST $MAPS | Accept: text/html | {"metadata": {"name": "unacceptable"}}'
+- GET $MAPS/unacceptable
+- 'PATCH $MAP?dryRun=All | Content-Type: application/json | {}'
+
+headers:
+- 'GET $MAP | Audit-ID: chosen-by-the-client'
+- 'GET $MAP | Accept-Encoding: gzip'
+- 'GET $LARGE'
+- 'GET $LARGE | Accept-Encoding: gzip'
+- 'GET $MAP | Connection: close'
+- 'GET $MAP | Origin: http://example.test'
+- 'GET $MAP | If-None-Match: *'
+- 'GET $MAP | Authorization: Basic YTpi'
+- 'GET /healthz | Authorization: Bearer invalid'
+- 'POST $MAPS?dryRun=All | Transfer-Encoding: chunked | {"metadata": {"name": "new"}}'
+- 'POST $MAPS?dryRun=All | Expect: 100-continue | {"metadata": {"name": "new"}}'
+- 'POST $MAPS?dryRun=All | {"metadata": {"name": "new"}, "unknown": "é"}'
+- HEAD $MAP
+- HEAD /api
+- HEAD /healthz
+- OPTIONS $MAP
+- POST $MAP
+- PUT $MAPS
+- POST /api
+- POST /version
+- GET $MAP/
+- GET $MAP/absent
+- GET /absent
+- GET /apis/absent
+- GET /apis/apps/v2
+- GET /apis/apps/v1/absent
+- GET /healthz
+- GET /livez/ping
+- GET /livez/absent
+- GET /metrics
+- GET /.well-known/openid-configuration
+- GET /openid/v1/jwks
+
+parameters:
+- GET $MAP?unknown=1
+- GET $MAP?resourceVersion=0
+- GET $MAP?resourceVersion=1
+- GET $MAP?resourceVersion=x
+- GET $MAP?timeout=1m
+- GET $MAP?timeout=x
+- GET $MAP?export=true
+- GET $MAP?watch=true
+- GET $MAPS?resourceVersion=0
+- GET $MAPS?resourceVersion=x
+- GET $MAPS?limit=1&limit=x
+- GET $MAPS?limit=x
+- GET $MAPS?limit=
+- GET $MAPS?limit=-1
+- GET $MAPS?watch=false
+- GET $MAPS?watch=False
+- GET $MAPS?watch=0
+- GET $MAPS?watch
+- GET $MAPS?watch=true&labelSelector=absent&timeoutSeconds=1
+- GET $MAPS?continue=x
+- GET $MAPS?labelSelector=size+in+(small)
+- GET $MAPS?labelSelector=size%3Dsmall&labelSelector=absent
+- GET $MAPS?labelSelector=(
+- GET $MAPS?fieldSelector=metadata.name%3Dsmall
+- GET $MAPS?fieldSelector=data.text%3Dx
+- GET $MAPS?resourceVersionMatch=Exact
+- GET $MAPS?sendInitialEvents=true
+- GET $MAPS?watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true
+- GET /api/v1/watch/namespaces/wire/configmaps
+- GET /api/v1/watch/namespaces/wire/configmaps/small
+- 'POST $MAPS?dryRun=x | {"metadata": {"name": "new"}}'
+- 'POST $MAPS?dryRun=All&fieldValidation=x | {"metadata": {"name": "new"}}'
+- 'PATCH $MAP?dryRun=All&force=true | {}'
+- DELETE $MAP?dryRun=All&gracePeriodSeconds=x
+- DELETE $MAP?dryRun=All&propagationPolicy=x
+- DELETE $MAPS?dryRun=All&labelSelector=size
+- 'DELETE $MAP | {"dryRun": ["All"], "preconditions": {"resourceVersion": "0"}}'
+
+versions:
+- 'PUT $MAP?dryRun=All | {"metadata": {"name": "small", "resourceVersion": "0"}}'
+- 'PUT $MAP?dryRun=All | {"metadata": {"name": "small", "resourceVersion": "00"}}'
+- 'PUT $MAP?dryRun=All | {"metadata": {"name": "small", "resourceVersion": "1"}}'
+- 'PUT $MAP?dryRun=All | {"metadata": {"name": "small", "resourceVersion": "x"}}'
+- 'PUT $MAP?dryRun=All | {"metadata": {"name": "small", "resourceVersion": "-1"}}'
+- 'PATCH $MAP?dryRun=All | {"metadata": {"resourceVersion": "0"}, "data": {"new": ""}}'
+- 'PATCH $MAP?dryRun=All&fieldManager=m | $APPLY | {apiVersion: v1, kind: ConfigMap, metadata: {name: small, resourceVersion: "0"}}'
+- 'PUT $BOAT?dryRun=All | {"apiVersion": "wire.test/v1", "kind": "Boat", "metadata": {"name": "skiff", "resourceVersion": "0"}}'
+- 'PATCH $BOAT?dryRun=All | {"metadata": {"resourceVersion": "0"}}'
+- 'PUT $LEASE?dryRun=All | {"metadata": {"name": "held", "resourceVersion": "0"}}'
+- 'PATCH $LEASE?dryRun=All | {"metadata": {"resourceVersion": "0"}}'
+- 'PUT $SET/scale?dryRun=All | {"metadata": {"name": "web", "resourceVersion": "0"}, "spec": {"replicas": 2}}'
+- 'PATCH $SET/scale?dryRun=All | {"metadata": {"resourceVersion": "0"}, "spec": {"replicas": 2}}'
+- 'PATCH $SET/status?dryRun=All | {"metadata": {"resourceVersion": "0"}, "status": {"replicas": 2}}'
+- 'POST $MAPS?dryRun=All | {"metadata": {"name": "new", "resourceVersion": "0"}}'
+- 'PATCH $MAP?dryRun=All | $STRATEGIC | {"metadata": {"labels": "text"}}'
+- 'PATCH $MAP?dryRun=All | $STRATEGIC | {"metadata": {"finalizers": "text"}}'
+- 'PATCH $MAP?dryRun=All | $STRATEGIC | {"metadata": {"labels": {"a": 1}}}'
+- 'PATCH $MAP?dryRun=All | $STRATEGIC | {"metadata": {"labels": [1]}}'
+- 'PATCH $SET?dryRun=All | $STRATEGIC | {"spec": 1}'
+
+discovery:
+- GET /
+- GET /api
+- GET /apis
+- GET /apis/
+- GET /apis/apps
+- GET /apis/wire.test
+- GET /apis/wire.test/v1
+- 'GET /api | Accept: $AGGREGATED'
+- 'GET /apis | Accept: $AGGREGATED'
+- 'GET /apis | Accept: text/html'
+- GET /openapi/v2
+- 'GET /openapi/v2 | Accept: application/com.github.proto-openapi.spec.v2@v1.0+protobuf'
+- 'GET /openapi/v2 | Accept: text/html'
+- 'GET /openapi/v2 | Accept-Encoding: gzip'
+- GET /openapi/v3
+- GET /openapi/v3/apis/policy/v1
+- GET /openapi/v3/apis/policy/v1?hash=outdated
+- GET /openapi/v3/apis/absent/v1
