@@ -145,7 +145,7 @@ def _merge(old: object, patch: object, descriptor: Descriptor | None, difference
         return DELETED
     if patch.get(DIRECTIVE) not in (None, "merge", "replace"):
         differences.append(Difference.DIRECTIVE)
-    result = dict(old) if isinstance(old, dict) and patch.get(DIRECTIVE) != "replace" else {}
+    result = copy.copy(old) if isinstance(old, dict) and patch.get(DIRECTIVE) != "replace" else {}
     for key in {**result, **patch}:
         if key == DIRECTIVE:
             continue

@@ -82,6 +82,7 @@ def _is_target(resource: Resource, target: Mapping[str, Any]) -> bool:
 
 
 def _put(resource: Resource, path: str, value: object, options: Mapping[str, Any]) -> None:
+    resource.normalize_annotations()
     locations = list(_locate(resource.data, split(path), bool(options.get("create"))))
     if not locations:
         raise KustomizeError(f'{resource.id}: unable to find field "{path}" in replacement target')

@@ -6,27 +6,29 @@ from typing import Any
 from knarr.formats.yaml_reader.nodes import Scalar
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)
 class Spelled:
     """A scalar that JSON spells differently, such as ``1.10``, ``0644``, or nothing at all for null."""
 
     text: str
     value: Scalar
-    is_in_flow: bool = False
-    """Whether it is blank and in brackets, where kustomize prints it as an empty string."""
 
-    def __str__(self) -> str:
+    def __repr__(self) -> str:
         return self.text
 
     def __bool__(self) -> bool:
         return bool(self.value)
 
 
-def spelled(text: str, value: Scalar, is_in_flow: bool = False) -> object:
+class FlowMapping(dict[str, Any]):
+    """A mapping that is written in braces. Anywhere below it, kustomize prints a blank value as an empty string."""
+
+
+def spelled(text: str, value: Scalar) -> object:
     """The value, with its text if that cannot be derived from it."""
     if isinstance(value, str) or text == as_text(value):
         return value
-    return Spelled(text, value, is_in_flow and not text)
+    return Spelled(text, value)
 
 
 def as_text(value: object) -> str:
@@ -48,12 +50,13 @@ def is_blank(value: object) -> bool:
     return isinstance(value, Spelled) and not value.text
 
 
-def to_json(data: object) -> Any:
+def to_json(data: object, is_in_flow: bool = False) -> Any:
     """A copy without spellings, in which numbers have their form in JSON: 1.0 is 1."""
     if isinstance(data, dict):
-        return {key: to_json(item) for key, item in data.items()}
+        is_in_flow = is_in_flow or isinstance(data, FlowMapping)
+        return {key: to_json(item, is_in_flow) for key, item in data.items()}
     if isinstance(data, list):
-        return [to_json(item) for item in data]
+        return [to_json(item, is_in_flow) for item in data]
     if isinstance(data, Spelled):
-        data = "" if data.is_in_flow else data.value
+        data = "" if is_in_flow and is_blank(data) else data.value
     return int(data) if isinstance(data, float) and data.is_integer() and abs(data) < 1e21 else data

@@ -102,7 +102,9 @@ def _patch(resources: Resources, patches: Sequence[Settings], directory: Directo
         source = f"{directory.path}: " + (patch.get("path") or f"patches[{number}]")
         if bool(patch.get("path")) == bool(patch.get("patch")):
             raise KustomizeError(f"{source}: must specify one of patch and path")
-        text = directory.read_text(patch["path"]) if patch.get("path") else patch["patch"].strip()
+        text = directory.read_text(patch["path"]) if patch.get("path") else patch["patch"]
+        if remember and not patch.get("path"):
+            text = text.strip()  # in ``patches`` only, a block at the end of an inline patch loses its line break
         documents = load_patch(source, text)
         apply_patch(resources, patch, documents, source, remember)
         for difference in portability.in_patch(patch.get("target", {}), text, documents, is_6902=not remember):

@@ -82,7 +82,8 @@ def add_pairs(resources: Resources, pairs: Mapping[str, str] | None, specs: Sequ
     def update(old: object) -> dict[str, Any]:
         if not isinstance(old, dict):
             raise KustomizeError(f"expected an object, got {old!r}")
-        return {**old, **pairs}
+        old.update(pairs)
+        return old
 
     for resource in resources:
         change(resource, specs, update, {})

@@ -8,7 +8,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize import portability
 from knarr.ctl.lib.kustomize.portability import Difference
 from knarr.ctl.lib.kustomize.resource import KustomizeError
-from knarr.ctl.lib.kustomize.scalars import spelled, to_json
+from knarr.ctl.lib.kustomize.scalars import FlowMapping, spelled, to_json
 from knarr.formats import yaml_reader
 from knarr.formats.yaml_reader.errors import LimitError
 from knarr.formats.yaml_reader.nodes import FLOW
@@ -53,14 +53,14 @@ def _items(name: str, data: Any, is_patch: bool) -> list[dict[str, Any]]:
     return [data]
 
 
-def _to_data(name: str, node: yaml_reader.Node, is_in_flow: bool = False, is_annotations: bool = False) -> object:
+def _to_data(name: str, node: yaml_reader.Node, is_annotations: bool = False) -> object:
     value = node.value
-    is_flow = node.style == FLOW
     if isinstance(value, list):
-        return [_to_data(name, item, is_flow) for item in value]
+        return [_to_data(name, item) for item in value]
     if not isinstance(value, dict):
-        return spelled(node.text, value, is_in_flow)
+        return spelled(node.text, value)
     for member in () if is_annotations else value.values():  # kustomize takes annotations as text
         for difference in portability.in_member(member):
             difference.warn(f"{name}: line {member.key.line}")
-    return {key: _to_data(name, member.value, is_flow, key == "annotations") for key, member in value.items()}
+    data = {key: _to_data(name, member.value, key == "annotations") for key, member in value.items()}
+    return FlowMapping(data) if node.style == FLOW else data

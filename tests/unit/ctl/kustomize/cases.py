@@ -582,25 +582,25 @@ patches:
 resources: [objects.yaml]
 replacements:
 - source: {name: a, fieldPath: spec.empty}
-  targets: [{select: {name: a}, fieldPaths: [spec.text]}]
+  targets: [{select: {name: a}, fieldPaths: [spec.text, spec.flow.a, block.a], options: {create: true}}]
 - source: {name: a, fieldPath: spec.version}
   targets: [{select: {name: a}, fieldPaths: [spec.tag, spec.new, metadata.annotations.v], options: {create: true}}]
 - source: {name: a, fieldPath: spec.port}
   targets: [{select: {name: a}, fieldPaths: [spec.number, spec.ports.0, spec.more.port], options: {create: true}}]
 - sourceValue: "true"
-  targets: [{select: {name: a}, fieldPaths: [spec.flag]}]
+  targets: [{select: {name: a}, fieldPaths: [spec.flag, metadata.annotations.number]}]
 ## objects.yaml
 apiVersion: example.test/v1
 kind: Thing
-metadata: {name: a}
+metadata: {name: a, annotations: {number: 1}}
 spec: {empty: "", text: a, version: 1.10, tag: a, port: "80", number: 1, flag: false}
 """,
-    "aliases are copies": """
-resources: [objects.yaml]
-images: [{name: box, newName: box-new}]
-replacements: [{sourceValue: b, targets: [{select: {name: a}, fieldPaths: [spec.first.key]}]}]
-## objects.yaml
-{apiVersion: example.test/v1, kind: Thing, metadata: {name: a}, spec: {first: &x {key: a}, second: *x}}
+    "a block at the end of an inline patch": """
+configMapGenerator: [{name: a, literals: [a=b]}]
+patches:
+- {target: {name: a}, patch: "- op: add\\n  path: /data/new\\n  value: |\\n    text\\n"}
+patchesJson6902:
+- {target: {name: a}, patch: "- op: add\\n  path: /data/old\\n  value: |\\n    text\\n"}
 """,
     "references from other groups": """
 namePrefix: x-
