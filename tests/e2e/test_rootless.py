@@ -447,6 +447,12 @@ def test_docker_runs_a_container(one: User, system: str) -> None:
     assert one.sh(script % "import os; print(os.getuid())").startswith("33\n")
 
 
+def test_the_engine_reports_the_cgroup_version_of_the_host(one: User) -> None:
+    is_v2 = Path("/sys/fs/cgroup/cgroup.controllers").exists()
+    version = one.ctl("container", "system", "info", "--format={{.CgroupVersion}}")
+    assert version == ("2\n" if is_v2 else "1\n")
+
+
 def test_a_container_joins_the_namespaces_of_another(one: User) -> None:
     run, python = ("container", "run", "--pull=never"), ("python:host", "python3", "-c")
     one.ctl(*run, "-d", "--name=donor", "--ipc=shareable", *python, "import time; time.sleep(601)")
