@@ -4,6 +4,7 @@ Zero and empty mean: not limited here. Formulas: kernel, Documentation/admin-gui
 """
 
 import math
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 
@@ -14,12 +15,22 @@ CPU_PERIOD_US = 100_000
 
 @dataclass(frozen=True)
 class DeviceRule:
-    """Devices a container may use: kind ``c`` or ``b``, numbers (None: all), access out of ``rwm``."""
+    """Devices a container may use: kind ``c``, ``b`` or ``a`` for both, numbers (None: all), access out of ``rwm``."""
 
     kind: str
     major: int | None
     minor: int | None
     access: str
+
+    @classmethod
+    def parse(cls, text: str) -> "DeviceRule":
+        """The rule in the syntax of cgroup v1, such as ``c 10:* rw``. Raises ValueError."""
+        match = re.fullmatch(r"([abc]) ([0-9]{1,9}|\*):([0-9]{1,9}|\*) ([rwm]{1,3})", text)
+        if not match:
+            raise ValueError(f"invalid device cgroup rule format: '{text}'")
+        major, minor = (None if number == "*" else int(number) for number in (match[2], match[3]))
+        access = "".join(letter for letter in "rwm" if letter in match[4])
+        return cls(match[1], major, minor, access)
 
     def __str__(self) -> str:
         numbers = ["*" if number is None else str(number) for number in (self.major, self.minor)]

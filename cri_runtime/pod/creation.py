@@ -21,6 +21,7 @@ from knarr.cri_runtime.pod.extensions import (
     DEFERRED_ROOTFS,
     FILL_VOLUMES,
     IPC,
+    has_writable_cgroups,
     is_restartable,
     trusted_annotation,
 )
@@ -127,7 +128,7 @@ async def _create(
             user = replace(user, home=account.home)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
     # Any container of the engine may run systemd, which needs a cgroup of its own in every hierarchy.
-    in_all_hierarchies = config.linux.security_context.privileged or is_restartable(pod)
+    in_all_hierarchies = is_restartable(pod) or has_writable_cgroups(config, pod)
     paths = spec.HostPaths(
         container=home,
         shared=runtime.sandbox_state(sandbox.record.id) / SHARED,
@@ -160,8 +161,8 @@ async def _create(
         document["target_process"] = target.status.pid, procfs.Stat(target.status.pid).started_ticks
     # The record comes before the cgroup, so that recovery finds everything that exists.
     durable = runtime.records.create(record, functools.partial(reserve_space, str(home)))
-    limits = replace(spec.limits_of(config.linux.resources), devices=spec.device_rules(config, document["devices"]))
-    limits = replace(limits, in_all_hierarchies=in_all_hierarchies)
+    devices = spec.device_rules(config, pod, document["devices"])
+    limits = replace(spec.limits_of(config.linux.resources), devices=devices, in_all_hierarchies=in_all_hierarchies)
     try:
         document["cgroup"] = spec.cgroup_spec(runtime.ancestors.create(record.cgroup, limits))
     except CgroupError as err:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
+from knarr.cri_runtime.cgroups.limits import DeviceRule
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.shim.reaper import MACHINES
 from knarr.protos.cri import runtime_pb2 as cri
@@ -57,6 +58,11 @@ then creates the root file system only at the start."""
 CGROUPNS = "dev.knarr/cgroupns"
 """Container annotation: ``private`` or ``host``, its cgroup namespace. Without it, only a privileged container is in
 the node's."""
+WRITABLE_CGROUPS = "dev.knarr/writable-cgroups"
+"""Container annotation: ``true`` or ``false``, whether it may write below /sys/fs/cgroup. Without it, only a privileged
+container may."""
+DEVICE_RULES = "dev.knarr/device-rules"
+"""Container annotation: further devices that it may use, such as ``c 10:200 rwm,b 7:* r``."""
 SUBMOUNTS = "dev.knarr/submounts"
 """Container annotation: a JSON object that maps the path of a mount in the container to the treatment of the mounts
 below its source. ``readonly`` is CRI's recursive_read_only with any propagation, and ``disabled`` omits them."""
@@ -82,8 +88,8 @@ START_FAILURE = "knarr-start-failure-bin"
 """Trailing metadata of a failed StartContainer, Exec or ExecSync: a ``StartFailure`` of pods.proto."""
 
 LIMITS = (
-    *("core", "cpu", "data", "fsize", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss", "rtprio", "rttime"),
-    *("sigpending", "stack"),
+    *("core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss", "rtprio"),
+    *("rttime", "sigpending", "stack"),
 )
 
 
@@ -129,6 +135,21 @@ def cgroup_namespace(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig)
     if mode not in ("private", "host"):
         raise InvalidConfig(f'config.annotations["{CGROUPNS}"]', f'must be private or host, not "{mode}"')
     return "host" if mode == "host" else "private"
+
+
+def has_writable_cgroups(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> bool:
+    """Whether a container may write below /sys/fs/cgroup."""
+    requested = trusted_annotation(sandbox, config.annotations, WRITABLE_CGROUPS)
+    return requested == "true" if requested else config.linux.security_context.privileged
+
+
+def device_rules(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> list[DeviceRule]:
+    """The rules of the annotation DEVICE_RULES. Raises InvalidConfig."""
+    texts = trusted_annotation(sandbox, config.annotations, DEVICE_RULES).split(",")
+    try:
+        return [DeviceRule.parse(text) for text in texts if text]
+    except ValueError as err:
+        raise InvalidConfig(f'config.annotations["{DEVICE_RULES}"]', str(err)) from None
 
 
 def submounts(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> dict[str, str]:

@@ -6,7 +6,10 @@ from pathlib import Path
 from knarr.linux import resolver
 from knarr.protos.cri import runtime_pb2 as cri
 
-LOCALHOST = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
+LOCALHOST = (
+    "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
+    "fe00::\tip6-localnet\nff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n"
+)
 
 
 def hosts(ips: Sequence[str], hostname: str) -> str:

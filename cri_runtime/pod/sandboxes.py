@@ -373,7 +373,9 @@ def _new_record(config: cri.PodSandboxConfig, handler: str) -> SandboxRecord:
 
 
 def _hostname(record: SandboxRecord, config: cri.PodSandboxConfig, host: HostNetwork | None) -> str:
-    if extensions.uses_node_hostname(config):
+    # A container of the engine keeps its name in /etc/hostname, even in the node's UTS namespace.
+    is_named = extensions.is_restartable(config) and config.hostname and host is None
+    if extensions.uses_node_hostname(config) and not is_named:
         return host.hostname if host else socket.gethostname()
     return config.hostname or record.id[:12]
 

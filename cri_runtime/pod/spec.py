@@ -100,6 +100,7 @@ def build(
         "userns": user_namespace(options),
         "shm": os.path.realpath("/dev/shm") if options.ipc == cri.NODE else f"{paths.shared}/shm",
         "cgroup_mounts": list(paths.cgroup_mounts),
+        "writable_cgroups": extensions.has_writable_cgroups(config, sandbox),
         "masked": [] if security.privileged else list(security.masked_paths or (() if bare else MASKED)),
         "readonly": [] if security.privileged else list(security.readonly_paths or (() if bare else READONLY)),
         "readonly_rootfs": security.readonly_rootfs,
@@ -185,6 +186,7 @@ def _process(
     held = capabilities.mask(names | ambient) & available
     raised = capabilities.mask(ambient) & available
     extra_rules = (id_filters.SWITCH,) if emulates_ids and "SETUID" in names else ()
+    profile = _seccomp_profile(security, sandbox)
     unset = config.annotations.get(extensions.UNSET_ENV, "").split("=")
     process: Process = {
         "args": command_of(config, image),
@@ -199,20 +201,20 @@ def _process(
         "inheritable": raised,
         "ambient": raised,
         "no_new_privs": security.no_new_privs,
-        "seccomp": seccomp_program(security, names | ambient, machine, extra_rules).hex(),
+        "seccomp": seccomp_program(profile, names | ambient, machine, extra_rules).hex(),
         "rlimits": extensions.rlimits(config.annotations),
     }
     if emulates_ids:
-        may_switch = _seccomp_profile(security)[0] != cri.SecurityProfile.Localhost
+        may_switch = profile[0] != cri.SecurityProfile.Localhost
         process["id_filters"] = id_filters.filters(names, may_switch, machine)
     return process
 
 
 def seccomp_program(
-    security: cri.LinuxContainerSecurityContext, names: frozenset[str], machine: str, extra: tuple[bpf.Rule, ...] = ()
+    profile: tuple[int, str], names: frozenset[str], machine: str, extra: tuple[bpf.Rule, ...] = ()
 ) -> bytes:
     """The seccomp filter, empty for none. ``extra`` extends the default profile. Raises InvalidConfig."""
-    kind, reference = _seccomp_profile(security)
+    kind, reference = profile
     if kind == cri.SecurityProfile.RuntimeDefault:
         return seccomp_profiles.default_program(names, machine, extra)
     if kind == cri.SecurityProfile.Unconfined:
@@ -224,9 +226,13 @@ def seccomp_program(
         raise InvalidConfig(f"{SECURITY}.seccomp.localhost_ref", f'cannot use "{reference}": {reason(err)}') from err
 
 
-def _seccomp_profile(security: cri.LinuxContainerSecurityContext) -> tuple[int, str]:
-    """The type of the profile, and its file. In CRI a profile that is not set means unconfined."""
-    if security.privileged:
+def _seccomp_profile(security: cri.LinuxContainerSecurityContext, sandbox: cri.PodSandboxConfig) -> tuple[int, str]:
+    """The type of the profile, and its file. In CRI a profile that is not set means unconfined.
+
+    A privileged container has none, except that Docker applies a profile which the user has provided.
+    """
+    is_provided = extensions.is_restartable(sandbox) and security.seccomp.profile_type == cri.SecurityProfile.Localhost
+    if security.privileged and not is_provided:
         return cri.SecurityProfile.Unconfined, ""
     if security.HasField("seccomp"):
         return security.seccomp.profile_type, security.seccomp.localhost_ref
@@ -405,7 +411,9 @@ def limit_error(err: CgroupError) -> CgroupError | InvalidConfig:
     return InvalidConfig(f"config.linux.resources.{field}", f"rejected by the kernel: {err.strerror}")
 
 
-def device_rules(config: cri.ContainerConfig, nodes: Sequence[Device]) -> tuple[DeviceRule, ...] | None:
+def device_rules(
+    config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig, nodes: Sequence[Device]
+) -> tuple[DeviceRule, ...] | None:
     """The devices that the container may use; None for all (a privileged container)."""
     if config.linux.security_context.privileged:
         return None
@@ -414,7 +422,7 @@ def device_rules(config: cri.ContainerConfig, nodes: Sequence[Device]) -> tuple[
         for device in config.devices
     }
     extra = [DeviceRule(kind, major, minor, _access(access, name)) for name, kind, major, minor, *_ in nodes]
-    return (*DEVICE_RULES, *extra)
+    return (*DEVICE_RULES, *extra, *extensions.device_rules(config, sandbox))
 
 
 def _access(access: Mapping[str, str], name: str) -> str:

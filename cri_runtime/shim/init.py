@@ -24,6 +24,7 @@ from knarr.cri_runtime.linux.calls import REPORT_FD
 from knarr.cri_runtime.linux.namespace import fork_sibling, setns, unshare
 from knarr.cri_runtime.shim import id_emulation, messages, rootfs, volumes
 from knarr.cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
+from knarr.cri_runtime.shim.rootfs import SYS_ADMIN
 from knarr.linux import constants as linux
 from knarr.linux.constants import O_PATH, RLIMITS
 from knarr.linux.libc import syscall
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
 
     from knarr.cri_runtime.shim.spec import Process, Spec
 
-SYS_ADMIN = 1 << 21
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 

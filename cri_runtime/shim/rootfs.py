@@ -50,6 +50,7 @@ LINKS = (
     ("stderr", "/proc/self/fd/2"),
 )
 INERT = MS_NOSUID | MS_NOEXEC | MS_NODEV
+SYS_ADMIN = 1 << 21
 
 
 def create(spec: "Spec", user_namespace: int, step: Steps) -> int:
@@ -76,7 +77,7 @@ def create(spec: "Spec", user_namespace: int, step: Steps) -> int:
                     mount(fstype, _fd_path(fd), fstype, flags)
     if not taken("/sys/fs/cgroup"):
         step("mount cgroups on /sys/fs/cgroup", "/sys/fs/cgroup")
-        _mount_cgroups(root, spec["cgroup_mounts"], sysfs_flags)
+        _mount_cgroups(root, spec)
     if not taken("/dev"):
         _make_devices(root, spec, taken, step)
     if spec.get("mtab"):
@@ -114,12 +115,14 @@ def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
     return os.open(upper, O_PATH | os.O_DIRECTORY)
 
 
-def _mount_cgroups(root: int, mounts: list[tuple[str, str, str]], flags: int) -> None:
-    """Mount the cgroup hierarchies, each ``(type, data, directory)``. One that cannot be mounted is skipped.
+def _mount_cgroups(root: int, spec: "Spec") -> None:
+    """Mount the cgroup hierarchies. One that cannot be mounted is skipped.
 
     As with runc, v2 shows the root of the container's cgroup namespace, which may be the node's, and each hierarchy of
     v1 shows only the container's own cgroup. A mount does that if it is created in a new cgroup namespace.
     """
+    mounts = spec["cgroup_mounts"]
+    flags = INERT if spec.get("writable_cgroups", spec["privileged"]) else INERT | MS_RDONLY
     with Held(openat2(root, "/sys/fs/cgroup", O_PATH)) as fd:
         if len(mounts) == 1 and not mounts[0][2]:
             return mount(mounts[0][0], _fd_path(fd), mounts[0][0], flags)
@@ -137,7 +140,8 @@ def _mount_cgroups(root: int, mounts: list[tuple[str, str, str]], flags: int) ->
                 for controller in directory.split(","):
                     os.symlink(directory, controller, dir_fd=top)
         setns(namespace, CLONE_NEWCGROUP)
-        mount("", _fd_path(top), "", MS_BIND | MS_REMOUNT | flags)
+        if not spec["process"]["bounding"] & SYS_ADMIN:  # with it, systemd mounts further hierarchies here
+            mount("", _fd_path(top), "", MS_BIND | MS_REMOUNT | flags)
 
 
 def _make_devices(root: int, spec: "Spec", taken: Callable[[str], bool], step: Steps) -> None:

@@ -147,6 +147,8 @@ class Spec(TypedDict):
     """The directory to mount on /dev/shm."""
     cgroup_mounts: list[tuple[str, str, str]]
     """(file system type, options, directory below /sys/fs/cgroup)."""
+    writable_cgroups: NotRequired[bool]
+    """If absent, they are writable if the container is privileged."""
     masked: list[str]
     readonly: list[str]
     readonly_rootfs: bool

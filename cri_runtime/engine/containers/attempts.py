@@ -148,7 +148,7 @@ class Attempts:
 
     async def _resolve_mounts(self, container: Container) -> list[Mount]:
         """Return a container's mounts with sources that exist on the node. Missing directories are created."""
-        (marker := container.directory / "dockerenv").touch()
+        (marker := container.directory / "dockerenv").touch(0o755)
         mounts = [Mount("bind", "/.dockerenv", str(marker), readonly=True)]  # programs detect containers by this file
         for index, entry in enumerate(with_shm(container)):
             if entry.kind == "volume":

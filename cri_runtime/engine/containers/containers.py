@@ -125,7 +125,7 @@ class Containers(Lifecycle):
                 host[mode] = f"container:{self.find(donor).id}"
         if config["Domainname"] and host["UTSMode"]:
             warnings.append("Domainname does not change the host's UTS namespace, and is used only in /etc/hosts.")
-        if host["NetworkMode"] == "host" or host["UTSMode"]:
+        if host["NetworkMode"] == "host":
             config = {**config, "Hostname": config["Hostname"] or socket.gethostname()}
         container.config = settings.merge_image_config(config, image.get("config") or {}, id)
         if keep_id.is_requested(host) and not container.config["User"]:

@@ -13,14 +13,23 @@ from knarr.cri_runtime.engine.model import keep_id
 from knarr.cri_runtime.engine.model.mounts import with_shm
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod.users import open_in_layers
-from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
+from knarr.linux import constants as linux
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.mount import mount, umount2
 from knarr.linux.paths import Held
 from knarr.protos.knarr import pods_pb2
 
-RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
-"""The default mount flags of a tmpfs, keyed by the option that clears each flag."""
+DEFAULT_FLAGS = linux.MS_NOEXEC | linux.MS_NOSUID | linux.MS_NODEV
+FLAGS = (
+    (linux.MS_NOEXEC, "noexec", "exec"),
+    (linux.MS_NOSUID, "nosuid", "suid"),
+    (linux.MS_NODEV, "nodev", "dev"),
+    (linux.MS_SYNCHRONOUS, "sync", "async"),
+    (linux.MS_NOATIME, "noatime", "atime"),
+    (linux.MS_NODIRATIME, "nodiratime", "diratime"),
+    (linux.MS_STRICTATIME, "strictatime", "nostrictatime"),
+)
+"""Each flag of mount(2), with the options that set and clear it. ``relatime`` is the kernel's default."""
 DEFAULT_MODE = 0o1777
 KERNEL_DIRECTORIES = ("/dev", "/proc", "/sys")
 """The runtime mounts file systems on these, which hide the image's directories."""
@@ -33,10 +42,13 @@ def has_tmpfs(container: Container) -> bool:
 
 def tmpfs_flags(options: list[str]) -> int:
     """Pure: the mount flags for the options of a tmpfs. If two options conflict, the last one wins."""
-    flags = sum(RESTRICTIONS.values())
+    flags = DEFAULT_FLAGS
     for option in options:
-        flags &= ~{**RESTRICTIONS, "relatime": MS_NOATIME}.get(option, 0)
-        flags |= {**RESTRICTIONS, "atime": MS_NOATIME}.get(option[2:], 0) if option.startswith("no") else 0
+        for flag, setting, clearing in FLAGS:
+            if option == setting:
+                flags |= flag
+            elif option == clearing:
+                flags &= ~flag
     return flags
 
 
@@ -50,7 +62,7 @@ def unmount_tmpfs(directory: Path) -> None:
     for path in directory.glob("tmpfs-*"):
         with suppress(OSError):  # nothing is mounted there any more
             while True:
-                umount2(str(path), MNT_DETACH)
+                umount2(str(path), linux.MNT_DETACH)
 
 
 @contextmanager
@@ -64,7 +76,7 @@ def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[
                 data = ",".join(keep_id.tmpfs_options(options, swap))
                 path = str(tmpfs_path(container, index))
                 mount("tmpfs", path, "tmpfs", tmpfs_flags(options), data)
-                stack.callback(umount2, path, MNT_DETACH)
+                stack.callback(umount2, path, linux.MNT_DETACH)
         yield
 
 

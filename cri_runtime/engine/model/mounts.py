@@ -17,14 +17,21 @@ from knarr.cri_runtime.engine.model.docker_types import (
     VolumeOptions,
 )
 from knarr.cri_runtime.engine.model.record import Container, Mount
-from knarr.cri_runtime.engine.model.settings import SHM_BYTES
+from knarr.cri_runtime.engine.model.settings import SHM_BYTES, clean_path
 
 ENGINE_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 """As with Docker Desktop, these bind sources stand for the engine's own socket, wherever that is."""
 PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
-MODES = ("ro", "rw", "z", "Z", "nocopy", "cached", "delegated", "consistent", *PROPAGATIONS)
+MODE_GROUPS = (("ro", "rw"), ("z", "Z"), ("nocopy",), ("cached", "delegated", "consistent"), PROPAGATIONS)
+"""The modes of ``--volume``. It takes at most one of each group."""
 TMPFS_VALUES = ("size", "mode", "uid", "gid", "nr_inodes", "nr_blocks")
-TMPFS_FLAGS = ("rw", "ro", "exec", "noexec", "suid", "nosuid", "dev", "nodev", "relatime", "noatime", "defaults")
+TMPFS_FLAGS = (
+    *("rw", "ro", "exec", "noexec", "suid", "nosuid", "dev", "nodev", "sync", "async", "private", "rprivate"),
+    *("atime", "noatime", "diratime", "nodiratime", "relatime", "norelatime", "strictatime", "nostrictatime"),
+    "defaults",
+)
+VOLUME_MODE = "z"
+"""What Docker shows as the mode of a volume that has none. It would relabel the volume for SELinux."""
 
 
 @dataclass(frozen=True)
@@ -62,7 +69,7 @@ def _volumes_from(texts: list[str], find: Callable[[str], Container]) -> Iterato
             raise BadRequest(f"invalid mode: {mode}")
         for mount in find(name).mounts:
             if mount.kind != "tmpfs":
-                yield replace(mount, readonly=mount.readonly or "ro" in mode.split(","), nocopy=True)
+                yield replace(mount, readonly=mount.readonly or "ro" in mode.split(","), options="", nocopy=True)
 
 
 def parse_bind(text: str) -> Mount:
@@ -72,10 +79,14 @@ def parse_bind(text: str) -> Mount:
         raise BadRequest(f"invalid volume specification: '{text}'")
     source, target, options = ["", *parts, ""] if len(parts) == 1 else [*parts, ""][:3]
     modes = options.split(",") if options else []
-    if not set(modes) <= set(MODES) or (source.startswith("/") and "nocopy" in modes):
+    groups = [group for mode in modes for group in MODE_GROUPS if mode in group]
+    if len(set(groups)) < len(modes) or (source.startswith("/") and "nocopy" in modes):
         raise BadRequest(f"invalid mode: {options}")
     mount = Mount("volume", _target(target, f"invalid volume specification: '{text}': "), "", "ro" in modes)
     if not source.startswith("/"):
+        if PROPAGATIONS in groups:
+            raise BadRequest(f"invalid volume specification: '{text}': only a bind mount takes a propagation mode")
+        options = options or VOLUME_MODE
         return replace(mount, name=source, options=options, nocopy="nocopy" in modes, is_kept=bool(source))
     propagation = next((mode for mode in modes if mode in PROPAGATIONS), "rprivate")
     return replace(mount, kind="bind", source=os.path.normpath(source), options=options, propagation=propagation)
@@ -95,6 +106,8 @@ def _parse_mount(spec: MountSpec) -> MountRequest:
             raise BadRequest(f"{invalid}field {name} must not be specified")
     target = _target(spec["Target"], invalid)
     if kind == "tmpfs":
+        if source:
+            raise BadRequest(f"{invalid}field Source must not be specified")
         tmpfs = spec["TmpfsOptions"] or zero_value(TmpfsOptions)
         words = ["=".join(pair or ()) for pair in tmpfs["Options"] or ()]
         if readonly:
@@ -116,16 +129,18 @@ def _parse_mount(spec: MountSpec) -> MountRequest:
     volume = spec["VolumeOptions"] or zero_value(VolumeOptions)
     driver, subpath = volume["DriverConfig"] or zero_value(DriverConfig), volume["Subpath"]
     _check_driver(driver["Name"])
+    if readonly and not source:
+        raise BadRequest(f"{invalid}must not set ReadOnly mode when using anonymous volumes")
     if subpath.startswith("/") or os.path.normpath(subpath).split("/")[0] == "..":
         raise BadRequest(f"{invalid}subpath must be a relative path within the volume")
     nocopy = bool(volume["NoCopy"] or subpath)
     mount = Mount(kind, target, "", readonly, source, nocopy=nocopy, subpath=subpath, is_kept=bool(source))
-    return MountRequest(mount, volume["Labels"] or {}, driver["Options"] or {})
+    return MountRequest(replace(mount, options=VOLUME_MODE), volume["Labels"] or {}, driver["Options"] or {})
 
 
 def is_engine_socket(source: str) -> bool:
     """Whether the source of a bind mount stands for the engine's socket."""
-    return os.path.normpath("/" + source.lstrip("/")) in ENGINE_SOCKETS  # Git Bash users write //var/run/docker.sock
+    return clean_path(source) in ENGINE_SOCKETS  # Git Bash users write //var/run/docker.sock
 
 
 def _check_driver(name: str) -> None:
@@ -146,7 +161,7 @@ def _tmpfs(target: str, options: str) -> Mount:
 def _target(path: str, context: str = "") -> str:
     if not path.startswith("/"):
         raise BadRequest(f"{context}invalid mount path: '{path}' mount path must be absolute")
-    if (target := os.path.normpath("/" + path.lstrip("/"))) == "/":
+    if (target := clean_path(path)) == "/":
         raise BadRequest(f"{context}invalid specification: destination can't be '/'")
     return target
 

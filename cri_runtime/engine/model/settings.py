@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from knarr.cri_runtime.cgroups.limits import DeviceRule
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.cri_runtime.engine.go_json import decode, schema_of
 from knarr.cri_runtime.engine.model.docker_types import (
@@ -21,10 +22,18 @@ from knarr.cri_runtime.pod.signals import number_of
 from knarr.formats.units import parse_size
 
 MEMORY_MIN, SHM_BYTES = 6 << 20, 64 << 20
+CPU_TIME_MIN_US, CPU_PERIOD_MAX_US = 1000, 1_000_000
 LOG_SIZE, LOG_FILES = "20m", "5"
 """The limits of Docker's log driver ``local``. Here they also apply to ``json-file``, which has none in Docker."""
 LOG_DRIVERS = ("json-file", "local", "none")
+_LOCAL_OPTIONS = ("max-size", "max-file", "compress", "mode", "max-buffer-size")
+DRIVER_OPTIONS = {
+    "local": _LOCAL_OPTIONS,
+    "json-file": (*_LOCAL_OPTIONS, "labels", "labels-regex", "env", "env-regex", "tag"),
+}
+"""The log options that Docker accepts."""
 TRUE, FALSE = ("1", "t", "true"), ("0", "f", "false")
+SECURITY_SWITCHES = ("no-new-privileges", "writable-cgroups")
 HEALTH_TIMES: Final = ("Interval", "Timeout", "StartPeriod", "StartInterval")
 HOST_CONFIG = schema_of(HostConfig)
 SHARED_MODES: tuple[NamespaceMode, ...] = ("PidMode", "IpcMode")
@@ -46,7 +55,7 @@ def merge_image_config(config: Config, oci_config: Mapping[str, object], id: str
         **config,
         "Hostname": config["Hostname"] or id[:12],
         "User": config["User"] or image["User"],
-        "WorkingDir": config["WorkingDir"] or image["WorkingDir"],
+        "WorkingDir": clean_path(config["WorkingDir"]) if config["WorkingDir"] else image["WorkingDir"],
         "StopSignal": config["StopSignal"] or image["StopSignal"],
         "Cmd": cmd,
         "Entrypoint": entrypoint,
@@ -129,9 +138,16 @@ def check_host(host: HostConfig) -> None:
         parse_port(text)
     for name in {ulimit["Name"] for ulimit in host["Ulimits"] or ()} - {*LIMITS}:
         raise BadRequest(f"invalid ulimit type: {name}: must be one of {', '.join(LIMITS)}")
-    log_limits(host)
+    for rule in host["DeviceCgroupRules"] or ():
+        try:
+            DeviceRule.parse(rule)
+        except ValueError as err:
+            raise BadRequest(str(err)) from None
+    if host["Isolation"].lower() not in ("", "default"):
+        raise BadRequest(f"invalid isolation ({host['Isolation']}): linux only supports 'default'")
+    _check_log_options(host)
     options = security_options(host)
-    for name, values in (("no-new-privileges", (*TRUE, *FALSE)), ("systempaths", ("unconfined",))):
+    for name, values in {**dict.fromkeys(SECURITY_SWITCHES, (*TRUE, *FALSE)), "systempaths": ("unconfined",)}.items():
         if name in options and options[name].lower() not in values:
             raise BadRequest(f'invalid --security-opt: "{name}={options[name]}": use one of {", ".join(values)}')
 
@@ -145,11 +161,19 @@ def check_resources(host: HostConfig) -> None:
         raise BadRequest("Minimum memoryswap limit should be larger than memory limit, see usage")
     if swap > 0 and not memory:
         raise BadRequest("You should always set the Memory limit when using Memoryswap limit, see usage")
+    if 0 < host["MemoryReservation"] < MEMORY_MIN:
+        raise BadRequest("Minimum memory reservation allowed is 6MB")
+    if 0 < memory < host["MemoryReservation"]:
+        raise BadRequest("Minimum memory limit can not be less than memory reservation limit, see usage")
     for label, value in (("CPU Period", host["CpuPeriod"]), ("CPU Quota", host["CpuQuota"])):
         if host["NanoCpus"] and value:
             raise BadRequest(f"Conflicting options: Nano CPUs and {label} cannot both be set")
     if host["NanoCpus"] and not 10**7 <= host["NanoCpus"] < 10**15:
         raise BadRequest(f"Range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available")
+    if host["CpuPeriod"] and not CPU_TIME_MIN_US <= host["CpuPeriod"] <= CPU_PERIOD_MAX_US:
+        raise BadRequest("CPU cfs period can not be less than 1ms (i.e. 1000) or larger than 1s (i.e. 1000000)")
+    if 0 < host["CpuQuota"] < CPU_TIME_MIN_US:
+        raise BadRequest("CPU cfs quota can not be less than 1ms (i.e. 1000)")
     if host["CpuShares"] < 0:
         raise BadRequest(f"invalid CPU shares ({host['CpuShares']}): value must be a positive integer")
 
@@ -163,14 +187,31 @@ def with_log_defaults(host: HostConfig, size: str, files: str) -> HostConfig:
     return {**host, "LogConfig": {**log, "Config": options}}
 
 
+def _check_log_options(host: HostConfig) -> None:
+    _, files = log_limits(host)
+    driver, options = host["LogConfig"]["Type"], host["LogConfig"]["Config"]
+    if driver == "none":
+        return
+    if unknown := options.keys() - {*DRIVER_OPTIONS[driver]}:
+        raise BadRequest(f"unknown log opt '{min(unknown)}' for {driver} log driver")
+    mode = options.get("mode", "")
+    if mode not in ("", "blocking", "non-blocking"):
+        raise BadRequest(f"logger: logging mode not supported: {mode}")
+    if "max-buffer-size" in options and mode != "non-blocking":
+        raise BadRequest("logger: max-buffer-size option is only supported with 'mode=non-blocking'")
+    compress = options.get("compress", "false").lower()
+    if compress not in (*TRUE, *FALSE):
+        raise BadRequest(f"invalid log opt compress={compress}: use true or false")
+    is_rotated = files > 1 and (driver == "local" or "max-size" in options)
+    if compress in TRUE and not is_rotated:
+        raise BadRequest("compress cannot be true when max-file is less than 2 or max-size is not set")
+
+
 def log_limits(host: HostConfig) -> tuple[int, int]:
     """The size at which the log is rotated (0: never), and how many files are kept. Raises BadRequest."""
     driver, options = host["LogConfig"]["Type"], host["LogConfig"]["Config"]
     if driver not in LOG_DRIVERS:
         raise BadRequest(f"logger: no log driver named '{driver}' is registered")
-    known = ("compress", "labels", "labels-regex", "env", "env-regex", "tag", "mode", "max-buffer-size")
-    if driver != "none" and (unknown := options.keys() - {"max-size", "max-file", *known}):
-        raise BadRequest(f"unknown log opt '{min(unknown)}' for {driver} log driver")
     size = options.get("max-size", LOG_SIZE)
     files = options.get("max-file", "1" if driver == "json-file" and "max-size" in options else LOG_FILES)
     try:
@@ -185,12 +226,12 @@ def log_limits(host: HostConfig) -> tuple[int, int]:
 
 
 def security_options(host: HostConfig) -> dict[str, str]:
-    """SecurityOpt by name; ``no-new-privileges`` alone is ``true``. Raises BadRequest."""
+    """SecurityOpt by name; a switch without a value is ``true``. Raises BadRequest."""
     options = {}
     for text in host["SecurityOpt"] or ():
         name, value = [*re.split("[=:]", text, maxsplit=1), "true"][:2]
-        is_alone = name == text and name != "no-new-privileges"
-        if is_alone or name not in ("no-new-privileges", "seccomp", "apparmor", "label", "systempaths"):
+        is_alone = name == text and name not in SECURITY_SWITCHES
+        if is_alone or name not in (*SECURITY_SWITCHES, "seccomp", "apparmor", "label", "systempaths"):
             raise BadRequest(f'invalid --security-opt: "{text}": use no-new-privileges, seccomp= or apparmor=')
         options[name] = value
     if (profile := options.get("seccomp", "builtin")) not in ("builtin", "unconfined") and not profile.startswith("/"):
@@ -199,6 +240,11 @@ def security_options(host: HostConfig) -> dict[str, str]:
         except ValueError as err:
             raise BadRequest(f"Decoding seccomp profile failed: {err}") from None
     return options
+
+
+def clean_path(path: str) -> str:
+    """The shortest absolute form of a path in a container."""
+    return os.path.normpath("/" + path.lstrip("/"))
 
 
 def parse_port(text: str) -> tuple[int, str]:

@@ -15,7 +15,7 @@ _EXEC_FAILED = "OCI runtime exec failed: exec failed"
 def container_error(failure: StartFailure, message: str, program: str) -> tuple[str, int]:
     """The message and exit code of a container. ``message`` is that of the runtime."""
     match failure.cause:
-        case StartFailure.WORKING_DIRECTORY:
+        case StartFailure.WORKING_DIRECTORY if failure.errno != errno.ENOTDIR:
             return f"{message}: permission denied or no such directory", CANNOT_INVOKE
         case StartFailure.PROGRAM_NOT_FOUND:
             return f'{message}: exec: "{program}": executable file not found in $PATH', NOT_FOUND

@@ -16,7 +16,7 @@ SUPPORTED = (
     *("GroupAdd", "SecurityOpt", "MaskedPaths", "ReadonlyPaths", "Sysctls", "Devices", "DeviceRequests"),
     *("Annotations", "Binds", "Mounts", "Tmpfs", "VolumesFrom", "VolumeDriver", "ShmSize", "AutoRemove"),
     *("RestartPolicy", "LogConfig", "ConsoleSize", "PortBindings", "PublishAllPorts", "Dns", "DnsOptions"),
-    *("DnsSearch", "ExtraHosts", "Links"),
+    *("DnsSearch", "ExtraHosts", "Links", "DeviceCgroupRules", "Isolation"),
 )
 """The fields of HostConfig that are implemented, or whose values are refused."""
 FOR_CLIENTS = ("ContainerIDFile", "AttachStdin", "AttachStdout", "AttachStderr", "Consistency")
@@ -28,7 +28,7 @@ GPU_CAPABILITIES = ("gpu", "nvidia", "amd", "compute", "compat32", "graphics", "
 """A CDI device for a GPU provides all of these."""
 UNCONFINED_LABELS = ("disable", "type:spc_t", "type:container_runtime_t", "type:unconfined_t")
 """The SELinux options that lift a confinement. Containers have no SELinux labels, so there is nothing to lift."""
-_DEFAULTS = {"MemorySwappiness": (None, -1), "Isolation": (None, "", "default")}
+_DEFAULTS = {"MemorySwappiness": (None, -1)}
 """The values that mean "unset", for fields where a test for an empty value is not enough."""
 _LOG_DEFAULTS = {"mode": "blocking", "compress": "false"}
 

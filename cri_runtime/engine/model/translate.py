@@ -1,7 +1,6 @@
 """Translates a container's settings to CRI's messages. Pure."""
 
 import json
-import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -14,7 +13,7 @@ from knarr.cri_runtime.engine.model.docker_types import (
     HostConfig,
 )
 from knarr.cri_runtime.engine.model.record import LOG_NAME, Container, Mount, Port
-from knarr.cri_runtime.engine.model.settings import TRUE, log_limits, parse_signal, security_options
+from knarr.cri_runtime.engine.model.settings import TRUE, clean_path, log_limits, parse_signal, security_options
 from knarr.cri_runtime.pod import extensions, signals
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -25,6 +24,8 @@ CPU_PERIOD_US = 100_000
 PROTOCOLS = ("tcp", "udp", "sctp")
 """In the order of CRI's Protocol."""
 SECCOMP_FILE = "seccomp.json"
+TUN_RULE = "c 10:200 rwm"
+"""runc allows this device in every container, so images of VPN clients create /dev/net/tun themselves."""
 PROPAGATION = {"slave": cri.PROPAGATION_HOST_TO_CONTAINER, "shared": cri.PROPAGATION_BIDIRECTIONAL}
 GPU_KINDS = {"": "nvidia.com/gpu", "nvidia": "nvidia.com/gpu", "amd": "amd.com/gpu"}
 """The CDI devices that ``--gpus`` means, by driver."""
@@ -153,6 +154,7 @@ def stop_timeout_s(container: Container) -> int:
 
 def _annotations(host: HostConfig, mounts: Sequence[Mount], unset: Sequence[str]) -> dict[str, str]:
     size, files = log_limits(host)
+    writable_cgroups = security_options(host).get("writable-cgroups", "").lower()
     annotations = {
         **(host["Annotations"] or {}),
         extensions.ULIMITS: ",".join(
@@ -164,6 +166,8 @@ def _annotations(host: HostConfig, mounts: Sequence[Mount], unset: Sequence[str]
         extensions.MTAB: "true",
         extensions.UNSET_ENV: "=".join(unset),
         extensions.CGROUPNS: host["CgroupnsMode"],
+        extensions.WRITABLE_CGROUPS: writable_cgroups and str(writable_cgroups in TRUE).lower(),
+        extensions.DEVICE_RULES: ",".join([TUN_RULE, *(host["DeviceCgroupRules"] or ())]),
         extensions.SUBMOUNTS: json.dumps(_submounts(host, mounts)),
         extensions.LOG_LIMITS: f"{size}:{files}" if size else "",
     }
@@ -174,7 +178,7 @@ def _submounts(host: HostConfig, mounts: Sequence[Mount]) -> dict[str, str]:
     """The annotation SUBMOUNTS. The mounts below a read-only mount are read-only, unless its BindOptions opt out."""
     modes = {mount.target: "readonly" for mount in mounts if mount.readonly}
     for mount in host["Mounts"] or ():
-        options, target = mount["BindOptions"], os.path.normpath("/" + mount["Target"].lstrip("/"))
+        options, target = mount["BindOptions"], clean_path(mount["Target"])
         if options and options["NonRecursive"]:
             modes[target] = "disabled"
         elif options and options["ReadOnlyNonRecursive"]:
@@ -199,7 +203,7 @@ def resources(host: HostConfig) -> cri.LinuxContainerResources:
         memory_limit_in_bytes=host["Memory"],
         memory_swap_limit_in_bytes=host["MemorySwap"],
         cpu_period=CPU_PERIOD_US if host["NanoCpus"] else host["CpuPeriod"],
-        cpu_quota=host["NanoCpus"] * CPU_PERIOD_US // 10**9 or host["CpuQuota"],
+        cpu_quota=host["NanoCpus"] * CPU_PERIOD_US // 10**9 or host["CpuQuota"] or (-1 if host["CpuPeriod"] else 0),
         cpu_shares=host["CpuShares"],
         cpuset_cpus=host["CpusetCpus"],
         cpuset_mems=host["CpusetMems"],
@@ -220,7 +224,7 @@ def _security(
     user = user or ("0" if group else "")
     is_unconfined = options.get("systempaths") == "unconfined"
     security = cri.LinuxContainerSecurityContext(
-        capabilities=cri.Capability(add_capabilities=host["CapAdd"], drop_capabilities=host["CapDrop"]),
+        capabilities=_capabilities(host),
         privileged=host["Privileged"],
         readonly_rootfs=host["ReadonlyRootfs"],
         no_new_privs=options.get("no-new-privileges", "").lower() in TRUE,
@@ -244,6 +248,13 @@ def _security(
     if group:
         security.run_as_group.value = int(group)
     return security
+
+
+def _capabilities(host: HostConfig) -> cri.Capability:
+    """A capability that is both added and dropped stays in Docker, but not in CRI. The same holds for ``ALL``."""
+    added = {name.upper().removeprefix("CAP_") for name in host["CapAdd"] or ()}
+    dropped = [name for name in host["CapDrop"] or () if name.upper().removeprefix("CAP_") not in added]
+    return cri.Capability(add_capabilities=host["CapAdd"], drop_capabilities=dropped)
 
 
 def _paths(paths: list[str] | None) -> list[str] | None:

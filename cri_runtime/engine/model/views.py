@@ -15,7 +15,7 @@ from knarr.cri_runtime.engine.model.docker_types import (
 )
 from knarr.cri_runtime.engine.model.record import Container, Mount
 from knarr.cri_runtime.engine.model.response_types import EndpointSettings, JsonObject, ListEntry, NetworkSettings
-from knarr.cri_runtime.engine.model.settings import parse_port, security_options
+from knarr.cri_runtime.engine.model.settings import clean_path, parse_port, security_options
 from knarr.cri_runtime.pod.system_paths import MASKED, READONLY
 from knarr.formats.units import human_duration
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
@@ -72,10 +72,10 @@ def to_inspect_response(
         "ProcessLabel": "",
         "AppArmorProfile": layout.apparmor_profile,
         "ExecIDs": exec_ids or None,
-        "HostConfig": _host_config(container.host),
+        "HostConfig": {**_host_config(container.host), "Links": _links(container)},
         "GraphDriver": {"Name": "overlay2", "Data": layers},
         "Mounts": _mount_points(container),
-        "Config": _config(container.config),
+        "Config": _config(container),
         "NetworkSettings": network,
         "Knarr": {
             "Sandbox": container.sandbox_id,
@@ -87,7 +87,11 @@ def to_inspect_response(
     }
 
 
-def _config(config: Config) -> JsonObject:
+def _config(container: Container) -> JsonObject:
+    config: Config = {**container.config}
+    mode = container.host["NetworkMode"]
+    if endpoint := container.endpoints.get(mode):  # older clients look for its address here
+        config["MacAddress"] = "" if mode in ("host", "none") else endpoint["MacAddress"]
     fields = {name: value for name, value in config.items() if name not in OMITTED or _is_set(value)}
     if health := config["Healthcheck"]:
         fields["Healthcheck"] = _omit_empty(health)
@@ -104,10 +108,24 @@ def _host_config(host: HostConfig) -> JsonObject:
         fields["MemorySwappiness"] = None
     if (host["PidsLimit"] or 0) <= 0:
         fields["PidsLimit"] = None
+    is_unconfined = host["Privileged"] or "host" in (host["PidMode"], host["IpcMode"])
+    if is_unconfined and "label" not in security_options(host):
+        fields["SecurityOpt"] = [*(host["SecurityOpt"] or ()), "label=disable"]
     if not host["Privileged"] and security_options(host).get("systempaths") != "unconfined":
         defaults = {"MaskedPaths": MASKED, "ReadonlyPaths": READONLY}
         fields |= {name: [*paths] for name, paths in defaults.items() if fields[name] is None}
     return fields
+
+
+def _links(container: Container) -> list[str] | None:
+    """The links in the default network, as ``/TARGET:/CONTAINER/ALIAS``. Other networks show them in the endpoint."""
+    if container.host["NetworkMode"] != "bridge":
+        return None
+    links = []
+    for text in container.host["Links"] or ():
+        target, _, alias = text.removeprefix("/").partition(":")
+        links.append(f"/{target}:/{container.name}/{alias.rpartition('/')[2] or target}")
+    return links or None
 
 
 def _omit_empty(struct: Mapping[str, object]) -> JsonObject:
@@ -182,7 +200,7 @@ def _since(time_ns: int) -> str:
 
 
 def _mount_points(container: Container) -> list[JsonObject]:
-    short = container.host["Tmpfs"] or {}  # Docker lists these only in HostConfig
+    short = {clean_path(target) for target in container.host["Tmpfs"] or ()}  # Docker lists these only in HostConfig
     return [_mount_point(mount) for mount in container.mounts if mount.kind != "tmpfs" or mount.target not in short]
 
 

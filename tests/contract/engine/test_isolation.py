@@ -82,3 +82,11 @@ def test_32_bit_programs_run_and_are_filtered(client, tmp_path):
         pytest.skip("this kernel does not run 32-bit programs")
     script = "".join(f"/programs/{name}; echo $?; " for name in calls)
     assert run(client, ["sh", "-c", script], volumes=[f"{tmp_path}:/programs:ro"])[1].split() == ["38", "0", "1", "1"]
+
+
+def test_a_privileged_container_keeps_a_profile_that_the_user_has_provided(client):
+    profile = json.dumps({"defaultAction": "SCMP_ACT_ALLOW"})
+    command = ["grep", "Seccomp:", "/proc/self/status"]
+    for options, mode in (([f"seccomp={profile}"], b"2"), ([], b"0")):
+        status = client.containers.run("busybox", command, privileged=True, security_opt=options, network_mode="none")
+        assert status.split()[1] == mode

@@ -23,8 +23,10 @@ from knarr.cri_runtime.engine.model import request_types, settings, support, tra
 from knarr.cri_runtime.engine.model.docker_types import Config, ExecConfig
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.networks import definition
+from knarr.cri_runtime.pod import capabilities, extensions
 from knarr.linux.constants import MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.protos.cri import runtime_pb2 as cri
 
 ENGINE = Path(engine.__file__).parent
 BODIES = [schema_of(kind) for kind in (ExecConfig, *vars(request_types).values()) if is_typeddict(kind)]
@@ -128,8 +130,7 @@ def test_every_field_without_an_effect_is_named():
     ("fields", "named"),
     [
         ({"MemorySwappiness": 0}, "MemorySwappiness"),
-        ({"Isolation": "hyperv"}, "Isolation"),
-        ({"LogConfig": {"Config": {"compress": "true", "tag": "a"}}}, "compress"),
+        ({"LogConfig": {"Config": {"compress": "true", "max-size": "1m", "max-file": "2"}}}, "compress"),
         ({"LogConfig": {"Config": {"mode": "non-blocking"}}}, "mode"),
         ({"LogConfig": {"Type": "none", "Config": {"max-size": "1m"}}}, "max-size"),
         ({"IpcMode": "none"}, "/dev/shm"),
@@ -158,16 +159,56 @@ def test_what_cannot_be_enforced_or_provided_is_refused(fields):
 
 @pytest.mark.parametrize(("value", "is_set"), [("", True), ("=True", True), (":t", True), ("=FALSE", False)])
 def test_no_new_privileges_takes_the_booleans_of_go(tmp_path, value, is_set):
-    host = settings.with_defaults(conform({"SecurityOpt": [f"no-new-privileges{value}"]}, settings.HOST_CONFIG))
-    config = decode({"Cmd": ["true"]}, Config)
-    container = Container("id", "name", 0, "image", config, host, {}, [], tmp_path)
-    translated = translate.container_config(container, 0, translate.SandboxConnections(), [], [])
-    assert translated.linux.security_context.no_new_privs == is_set
+    config = translated(tmp_path, SecurityOpt=[f"no-new-privileges{value}"])
+    assert config.linux.security_context.no_new_privs == is_set
+
+
+def translated(tmp_path, **fields):
+    host = settings.with_defaults(conform(fields, settings.HOST_CONFIG))
+    container = Container("id", "name", 0, "image", decode({"Cmd": ["true"]}, Config), host, {}, [], tmp_path)
+    return translate.container_config(container, 0, translate.SandboxConnections(), [], [])
+
+
+@pytest.mark.parametrize(
+    ("added", "dropped", "has_net_admin", "has_chown"),
+    [
+        (["net_admin"], ["CAP_NET_ADMIN", "CHOWN"], True, False),
+        (["ALL"], ["NET_ADMIN"], False, True),
+        (["NET_ADMIN"], ["ALL"], True, False),
+        (["ALL"], ["all"], True, True),
+    ],
+)
+def test_a_capability_that_is_added_and_dropped_stays(tmp_path, added, dropped, has_net_admin, has_chown):
+    requested = translated(tmp_path, CapAdd=added, CapDrop=dropped).linux.security_context.capabilities
+    names = capabilities.effective(requested.add_capabilities, requested.drop_capabilities, "")
+    assert ("NET_ADMIN" in names, "CHOWN" in names) == (has_net_admin, has_chown)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_writable"),
+    [
+        ({}, False),
+        ({"Privileged": True}, True),
+        ({"SecurityOpt": ["writable-cgroups"]}, True),
+        ({"SecurityOpt": ["writable-cgroups=false"], "Privileged": True}, False),
+    ],
+)
+def test_cgroups_are_writable_only_on_request(tmp_path, fields, is_writable):
+    assert extensions.has_writable_cgroups(translated(tmp_path, **fields), cri.PodSandboxConfig()) == is_writable
+
+
+def test_the_annotations_of_a_kubelets_pod_grant_neither_devices_nor_cgroups(tmp_path):
+    config = translated(tmp_path, DeviceCgroupRules=["c 42:* rmw"], SecurityOpt=["writable-cgroups"])
+    rules = extensions.device_rules(config, cri.PodSandboxConfig())
+    assert [str(rule) for rule in rules] == ["c 10:200 rwm", "c 42:* rwm"]
+    pod = cri.PodSandboxConfig(labels={extensions.KUBELET_LABEL: "1"})
+    assert extensions.device_rules(config, pod) == []
+    assert not extensions.has_writable_cgroups(config, pod)
 
 
 def test_the_last_of_contradicting_tmpfs_options_counts():
     assert tmpfs_flags(["exec", "noexec", "nosuid", "suid", "noatime"]) == MS_NOEXEC | MS_NODEV | MS_NOATIME
-    assert tmpfs_flags(["noatime", "relatime", "size=1m"]) == MS_NOEXEC | MS_NODEV | MS_NOSUID
+    assert tmpfs_flags(["noatime", "atime", "size=1m"]) == MS_NOEXEC | MS_NODEV | MS_NOSUID
 
 
 def test_nested_fields_are_named_with_their_path():

@@ -198,7 +198,7 @@ def test_permissions_apply_to_one_device_or_to_all_devices_in_a_directory() -> N
     for path, permissions in (("/dev/sda1", "rwm"), ("/dev/sda10", "r"), ("/dev/snd/", "rw")):
         config.devices.add(host_path=path, container_path=path, permissions=permissions)
     nodes = [(name, "b", 8, number, 0, 0, 0) for number, name in enumerate(("sda1", "sda10", "snd/timer"))]
-    rules = spec.device_rules(config, nodes)
+    rules = spec.device_rules(config, cri.PodSandboxConfig(), nodes)
     assert rules and [rule.access for rule in rules[-3:]] == ["rwm", "r", "rw"]
 
 
