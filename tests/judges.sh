@@ -67,6 +67,27 @@ from_npm() {
         echo "tests: npm is missing or has failed, so the tests that need these packages will skip"
 }
 
+# Debian 12's dockerd is too old. That of Debian 14 runs there too, and is only unpacked, since it would start itself.
+unpack_dockerd() (
+    [ ! -e "$venv/dockerd/bin/dockerd" ] || return 0
+    echo "Unpacking in .venv: dockerd of Debian 14"
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    cd "$work" && mkdir -p lists/partial "$venv/dockerd/bin" || return 1
+    [ -n "$(apt-get indextargets)" ] || apt-get update -qq
+    # shellcheck disable=SC2016
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror forky main" >sources.list
+    options="-qq -o APT::Sandbox::User=root -o Dir::Etc::SourceList=$work/sources.list -o Dir::Etc::SourceParts=-
+        -o Dir::State::Lists=$work/lists -o Dir::Cache=$work -o Acquire::Languages=none"
+    # shellcheck disable=SC2086
+    apt-get $options update && apt-get $options download docker.io/forky || return 1
+    apt-get -qq -o APT::Sandbox::User=root download tini || return 1
+    for package in *.deb; do dpkg -x "$package" root || return 1; done
+    mv root/usr/bin/tini-static "$venv/dockerd/bin/docker-init" &&
+        mv root/usr/sbin/docker-proxy root/usr/sbin/dockerd "$venv/dockerd/bin"
+)
+
 from_apt
 # Node.js checks the .proto files: see docs/reference/grpc.md.
 [ -d "$venv/node/node_modules/@grpc/proto-loader" ] || from_npm --prefix "$venv/node" @grpc/grpc-js @grpc/proto-loader
@@ -74,6 +95,8 @@ from_apt
 from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose
 from_conda helm3 helm:kubernetes-helm=3
 from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server kubelet:kubernetes-node kind:kubernetes-kind
+from_conda dockerd runc:runc runc:libseccomp
+unpack_dockerd || echo "tests: dockerd could not be unpacked, so the comparison with it will skip"
 command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
 "$venv/bin/python" "$(dirname "$0")/versions/downloads.py" ||
     echo "tests: a download has failed, so the tests of installations will skip"

@@ -22,6 +22,7 @@ DECLARED = {
     "needs x86-64": "run them on such a host",
     "needs ext4 or XFS": "set TMPDIR to a directory on such a file system",
     "needs dockerd": "make test-long K=guest-systemd runs them in a virtual machine",
+    "the comparison is for another version of dockerd": "adapt tests/contract/engine/test_run_options.py to it",
     "OCI_CONFORMANCE does not name a conformance suite": "see tests/contract/images/test_conformance.py",
     "does not apply": "the other parameters of these tests cover it",
 }

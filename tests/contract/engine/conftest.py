@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -39,17 +39,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 class Node:
     """A runtime with an engine and the busybox image.
 
-    ``flags`` are additional runtime flags; ``netns`` is the network namespace to run it in.
+    ``flags`` are additional runtime flags; ``netns`` is the network namespace to run it in, and ``prefix`` a command
+    that enters other namespaces.
     """
 
-    def __init__(self, *flags: str, netns: Path | None = None) -> None:
+    def __init__(self, *flags: str, netns: Path | None = None, prefix: Sequence[str] = ()) -> None:
         self.base = Path(tempfile.mkdtemp(prefix="ke", dir="/tmp"))
         self.state_dir, self.log = self.base / "x", self.base / "log"
         self.endpoint, self.socket = f"unix://{self.base}/x/run/cri.sock", self.base / "x/run/docker.sock"
         self.host = f"unix://{self.socket}"
         self._number = reservations.NetworkNumber()
         self.command = [
-            *(("nsenter", f"--net={netns}") if netns else ()),
+            *(("nsenter", f"--net={netns}") if netns else prefix),
             *(sys.executable, "-m", "knarr.cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
             *(f"--listen={self.endpoint}", f"--engine-dir={self.state_dir}", f"--bridge=ke{secrets.token_hex(3)}"),
             *(f"--pod-cidr=10.242.{self._number.value}.0/24", f"--cdi-spec-dirs={self.base}/cdi", *flags),
