@@ -96,7 +96,7 @@ def build(
         "work": f"{paths.container}/work",
         "mounts": _mounts(config, paths, security.readonly_rootfs, extensions.submounts(config, sandbox)),
         "volumes": [os.path.normpath("/" + path.lstrip("/")) for path in image.volumes],
-        "devices": _device_nodes(config),
+        "devices": _device_nodes(config, sandbox),
         "userns": user_namespace(options),
         "shm": os.path.realpath("/dev/shm") if options.ipc == cri.NODE else f"{paths.shared}/shm",
         "cgroup_mounts": list(paths.cgroup_mounts),
@@ -323,13 +323,17 @@ def private_mount(path: Path) -> str:
     return next((mount.target for mount in procfs.mounts() if mount.id == mount_id and not mount.is_shared), "")
 
 
-def _device_nodes(config: cri.ContainerConfig) -> list[Device]:
-    """Rows for the shim's ``Devices``. A privileged container gets every device of the host."""
-    if config.linux.security_context.privileged:
-        return [_node(path, str(path.relative_to("/dev"))) for path in _devices_below(Path("/dev"))]
+def _device_nodes(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> list[Device]:
+    """Rows for the shim's ``Devices``. A privileged container gets every device of the host.
+
+    CRI ignores the devices that such a container requests. Docker adds those that it requests under another path.
+    """
+    is_privileged = config.linux.security_context.privileged
     nodes: list[Device] = []
     for index, device in enumerate(config.devices):
         host, inside = Path(device.host_path), os.path.normpath(device.container_path or device.host_path)
+        if is_privileged and (inside == str(host) or not extensions.is_restartable(sandbox)):
+            continue
         if not inside.startswith("/dev/"):
             raise InvalidConfig(f"config.devices[{index}].container_path", "must be under /dev")
         paths = _devices_below(host) if host.is_dir() else [host]
@@ -339,6 +343,8 @@ def _device_nodes(config: cri.ContainerConfig) -> list[Device]:
             raise InvalidConfig(
                 f"config.devices[{index}].host_path", f'"{host}" is not a device: {reason(err)}'
             ) from err
+    if is_privileged:
+        nodes += [_node(path, str(path.relative_to("/dev"))) for path in _devices_below(Path("/dev"))]
     return nodes
 
 

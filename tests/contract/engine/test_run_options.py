@@ -21,8 +21,15 @@ from knarr.cri_runtime.cgroups import detect
 
 DOCKERD_VERSION = 28
 SEED, _, COUNT = os.environ.get("KNARR_TEST_RUN_OPTIONS", "").partition(":")
-SAMPLE = generate(1, 30)
-LONG_SAMPLE = generate(1, 300)[len(SAMPLE) :]
+RARE = (
+    "--network custom --privileged --device /dev/zero:/dev/other",
+    "--cap-add SYS_ADMIN --security-opt writable-cgroups=true --cgroupns private --device-cgroup-rule 'c 42:* rmw'",
+    "--pid host --ipc host --uts host --cpu-period 50000 --ulimit locks=100 --link neighbor:other",
+    "--tmpfs /data/:noatime,relatime --tmpfs /run:strictatime,sync -v named:/srv --workdir /srv/../tmp",
+)
+"""Combinations that have differed, and that a small sample is unlikely to have."""
+SAMPLE = [*map(shlex.split, RARE), *generate(1, 25)]
+LONG_SAMPLE = generate(2, 300)
 CASES = [*SAMPLE, *(pytest.param(case, marks=pytest.mark.long) for case in LONG_SAMPLE)]
 if SEED:
     CASES = generate(int(SEED), int(COUNT))
@@ -56,6 +63,7 @@ def runners(make_node, tmp_path_factory):
         yield runners
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.needs("docker", "containerd", "iptables")
 @pytest.mark.parametrize("options", CASES, ids=shlex.join)
 def test_both_engines_have_the_same_outcome(runners, options, record_property):

@@ -80,7 +80,8 @@ def _is_accepted(difference: Difference) -> bool:
 
 def _has_other_exit_code(difference: Difference) -> bool:
     """The client derives 127 from the words "no such file or directory" in dockerd's message."""
-    return (difference.actual, difference.expected) == (125, 127) and "is not a device" in difference.messages
+    is_missing = re.search("(is not a device|sysctls.*): No such file", difference.messages)
+    return (difference.actual, difference.expected) == (125, 127) and bool(is_missing)
 
 
 def _hides_a_volume(difference: Difference) -> bool:

@@ -109,8 +109,10 @@ def _mount(text: str) -> Facts:
 
 def _cgroup(text: str) -> Facts:
     _, controllers, path = text.split(":")
+    if path == "/":  # another program of the host may add a hierarchy at any time, with all processes in its root
+        return {}
     parent = re.match(r"\$CGROUP(/[a-z]+\b)*", path)
-    place = "root" if path == "/" else "own" if re.search(r"/\$(self|anonymous)$", path) else path
+    place = "own" if re.search(r"/\$(self|anonymous)$", path) else path
     return {f"cgroup {controllers}": (parent and parent[0], place)}
 
 
