@@ -43,9 +43,12 @@ def apply_patch(kind: Kind, obj: ObjectT, type_: str, body: JSON, unknown: Unkno
         raise invalid(kind, name, [Cause("FieldValueInvalid", err.text, err.path or "patch")]) from err
     except DecodeError as err:
         path, text = err.errors[0]
-        describe = conversion_error_message if type_ == "strategic" else type_error_message
-        message = describe(content, type(obj), path) if path else text
-        raise _invalid_result(kind, name, message, err.errors) from err
+        message = type_error_message(content, type(obj), path) if path else text
+        field_errors = [*err.errors]
+        if type_ == "strategic" and path and (words := conversion_error_message(content, type(obj), path)):
+            message = f"{path}: {words}"
+            field_errors[0] = (path, f"{text}: {words}")  # kubectl prints only the causes
+        raise _invalid_result(kind, name, message, field_errors) from err
     if unknown is not None:
         unknown[:] = unknown_fields
     elif unknown_fields:

@@ -93,12 +93,15 @@ def type_error_message(data: JSON, message: type[Any], path: str) -> str:
 
 
 def conversion_error_message(data: JSON, message: type[Any], path: str) -> str:
-    """``metadata.labels: cannot restore map from string``. Go converts the result of a strategic patch without JSON."""
+    """``cannot restore map from string``, or "" unless the path leads to a map, a list or a struct.
+
+    Kubernetes converts the result of a strategic patch without its JSON decoder, and so reports it in other words.
+    """
     location, value = _locate(data, message, path)
     if not location.container:
-        return _value_message(location, value)
+        return ""
     colon = ":" if location.container == "struct" else ""
-    return f"{path}: cannot restore {location.container} from{colon} {GO_KINDS.get(type(value), 'map')}"
+    return f"cannot restore {location.container} from{colon} {GO_KINDS.get(type(value), 'map')}"
 
 
 def _locate(data: JSON, message: type[Any], path: str) -> tuple[Location, JSON]:

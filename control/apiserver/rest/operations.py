@@ -277,10 +277,8 @@ def _query(options: type[Any] | None) -> Sequence[Parameter]:
 def _parameters_by_message() -> dict[type[Any], list[Parameter]]:
     """The fields of each message of options as query parameters. One call reads the descriptions for all."""
     texts = descriptions()
-    messages = {verb.options for verb in VERBS.values() if verb.options} | {
-        core.PodLogOptions,
-        *STREAM_OPTIONS.values(),
-    }
+    of_verbs = {verb.options for verb in VERBS.values() if verb.options}
+    messages: list[type[Any]] = [*of_verbs, core.PodLogOptions, *STREAM_OPTIONS.values()]
     parameters: dict[type[Any], list[Parameter]] = {message: [] for message in messages}
     for message in messages:
         for name, (_, field) in sorted(fields_of(message.DESCRIPTOR).members.items()):

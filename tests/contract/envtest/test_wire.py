@@ -261,9 +261,10 @@ def test_a_strategic_patch_of_the_wrong_type_is_refused_in_the_words_of_kubernet
     planes: tuple[ControlPlane, ControlPlane],
 ) -> None:
     for patch in ('{"metadata": {"labels": "text"}}', '{"metadata": {"finalizers": true}}', '{"spec": 1}'):
-        messages = [json.loads(send(plane, f"PATCH $SET | $STRATEGIC | {patch}").body)["message"] for plane in planes]
-        ours, theirs = (message[message.index("cannot") :] for message in messages)
-        assert ours == theirs
+        ours, theirs = (json.loads(send(plane, f"PATCH $SET | $STRATEGIC | {patch}").body) for plane in planes)
+        words = theirs["message"][theirs["message"].index("cannot") :]
+        assert ours["message"].endswith(words)
+        assert ours["details"]["causes"][0]["message"].endswith(words)
 
 
 @pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
