@@ -1,5 +1,6 @@
 """Each kind of YAML file means to knarr what it means to its own program, in generated spellings."""
 
+import codecs
 import json
 import os
 import re
@@ -87,7 +88,10 @@ def test_the_files_of_a_chart_are_read_as_by_helm(seed, tmp_path):
     annotations = {key: rng.choice(TEXTS) for key in "abcd"}
     chart = {"apiVersion": "v2", "name": "web", "version": "1.0.0", "annotations": annotations}
     (tmp_path / "Chart.yaml").write_bytes(spell(rng, chart, repeats_keys=True))
-    (tmp_path / "values.yaml").write_bytes(spell(rng, {"all": revisions(rng)}, repeats_keys=True))
+    content = spell(rng, {"all": revisions(rng)}, repeats_keys=True)
+    if content.startswith(codecs.BOM_UTF16):  # helm reads values by lines of bytes, which breaks UTF-16
+        content = content.decode("utf-16").encode()
+    (tmp_path / "values.yaml").write_bytes(content)
     (tmp_path / "templates").mkdir()
     (tmp_path / "templates/all.yaml").write_text("read: {{ toJson (list .Chart.Annotations .Values) }}")
     expected = json.loads(output_of("helm", "template", tmp_path).partition("read: ")[2])
