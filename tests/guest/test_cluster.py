@@ -70,8 +70,9 @@ def machines() -> Iterator[tuple[Machine, Shell]]:
 def left_behind(guest: Shell) -> str:
     """List everything that a cluster could leave behind on a machine."""
     network = "ip -o link | cut -d: -f2; ip route; ip rule; nft list tables; ls /run/netns"
-    files = "cut -d' ' -f2 /proc/mounts; find /sys/fs/cgroup -type d; ls /var/lib /run"
-    return guest.types(f"{network}; {files}; pgrep -fl [k]narr; true")
+    files = "cut -d' ' -f2 /proc/mounts; find /sys/fs/cgroup -type d; ls /var/lib /run | grep -vx knarr-networks"
+    reservations = "find /run/knarr-networks -type l"  # all clusters of a host share the directory, so it stays
+    return guest.types(f"{network}; {files}; {reservations}; pgrep -fl [k]narr; true")
 
 
 def test_a_machine_with_another_kernel_joins(machines: tuple[Machine, Shell]) -> None:
