@@ -21,6 +21,7 @@ from support.releases import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[2]
 FIRST = (
+    "kind",
     "startup",
     "envtest",
     "kubernetes",

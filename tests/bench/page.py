@@ -34,6 +34,13 @@ class Headline(NamedTuple):
 
 
 HEADLINES = (
+    Headline("`kind create cluster`, to a ready node", "kind", "ctl kind: from create cluster to a ready node, s"),
+    Headline(
+        "`kind load docker-image`, to a running pod", "kind", "ctl kind: from load docker-image to a running pod, s"
+    ),
+    Headline("`kind delete cluster`", "kind", "ctl kind: delete cluster, s"),
+    Headline("memory of that cluster when it is idle", "kind", "ctl kind: idle memory (PSS), MiB"),
+    Headline("its CPU time", "kind", "ctl kind: idle CPU time, ms per s"),
     Headline(
         "from an empty state to an app that responds by name (counterpart: only to a ready API server)",
         "startup",

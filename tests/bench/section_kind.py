@@ -1,0 +1,125 @@
+"""What a user of kind gains: ``ctl kind``, and the real kind on knarr's engine, beside the real kind on dockerd."""
+
+import os
+import shlex
+import subprocess
+import time
+from collections import defaultdict
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.cluster import CTL
+from bench.processes import cpu_s, folder, need, need_root, pss_mib, version, wait_until
+from bench.report import Row, Section, Skip
+from support import dockerd
+
+NAME = "kind"
+NODE_IMAGE = "KNARR_BENCH_NODE_IMAGE"
+"""Names the file that ``docker save`` has written of a node image."""
+APP = "bench.invalid/app:1"
+SETTLE_S, IDLE_S = 15, 10
+MEASURES = {
+    "from create cluster to a ready node": "s",
+    "from load docker-image to a running pod": "s",
+    "delete cluster": "s",
+    "idle memory (PSS)": "MiB",
+    "idle CPU time": "ms per s",
+}
+
+
+@dataclass(frozen=True)
+class Contender:
+    """A program with kind's commands, on the host that ``prefix`` enters."""
+
+    prefix: list[str]
+    kind: str
+    create_flags: str = ""
+
+    def sh(self, script: str) -> str:
+        """Run a script, and return its output. Raises Skip."""
+        result = subprocess.run([*self.prefix, "sh", "-ec", script], capture_output=True, text=True)
+        if result.returncode:
+            raise Skip(f"{script}: {result.stderr.strip()[-500:]}")
+        return result.stdout
+
+    def time(self, script: str) -> float:
+        start = time.monotonic()
+        self.sh(script)
+        return time.monotonic() - start
+
+
+def run(rounds: int, seconds: float) -> Section:
+    """Measure. Raises Skip."""
+    need_root()
+    need("kind", "kubectl", "docker", "busybox")
+    if not (archive := os.environ.get(NODE_IMAGE)) or not dockerd.major_version():
+        raise Skip(f"needs the dockerd of 'make judges', and a saved node image in {NODE_IMAGE}")
+    samples = defaultdict(list)
+    with folder() as path, ExitStack() as stack:
+        contenders = _set_up(stack, path, shlex.quote(archive))
+        for _ in range(rounds):
+            for name, contender in contenders.items():
+                samples[name].append(_one_cluster(contender))
+    peer = f"kind {version('kind', 'version')} on dockerd {version(str(dockerd.PROGRAMS / 'dockerd'), '--version')}"
+    rows = []
+    for name in ("ctl kind", "kind on knarr's engine"):
+        for index, (measure, unit) in enumerate(MEASURES.items()):
+            ours = [figures[index] for figures in samples[name]]
+            theirs = [figures[index] for figures in samples["dockerd"]]
+            rows.append(Row(f"{name}: {measure}", unit, ours, theirs, peer, False))
+    facts = (
+        "Each cluster has one node, and kind's default configuration. `ctl kind` runs knarr's own control plane, and "
+        "loads the app's image from dockerd. The node image is already loaded, and contains the images of Kubernetes. "
+        "For the published run it was a [stand-in](conformance.md#nested-clusters). Memory and CPU time are those of "
+        f"the processes that the cluster has added, so without the engine's, {SETTLE_S} s after the pod is ready."
+    )
+    return Section(NAME, "kind", rows, facts=facts)
+
+
+def _set_up(stack: ExitStack, path: Path, archive: str) -> dict[str, Contender]:
+    def prefix(host: int, docker_host: str) -> list[str]:
+        variables = {"HOME": path, "KUBECONFIG": path / "kubeconfig", "DOCKER_HOST": docker_host}
+        variables |= {"KNARR_STATE_DIR": path / "state", "KNARR_CLUSTERS_DIR": path / "clusters"}
+        return [*dockerd.enter(host), "env", *(f"{name}={value}" for name, value in variables.items())]
+
+    their_host = stack.enter_context(dockerd.private_host())
+    on_dockerd = prefix(their_host, stack.enter_context(dockerd.running(their_host)))
+    our_host = stack.enter_context(dockerd.private_host())
+    on_knarr = prefix(our_host, f"unix://{path}/state/run/docker.sock")
+    ours, theirs = Contender(on_knarr, "kind"), Contender(on_dockerd, "kind")
+    stack.callback(ours.sh, f"{CTL} down --purge")
+    ours.sh(f"{CTL} image from-host busybox --tag {APP}; docker save -o {path}/app.tar {APP}; docker load -i {archive}")
+    node_image = theirs.sh(f"docker load -qi {path}/app.tar; docker load -qi {archive}").split()[-1]
+    return {
+        "ctl kind": Contender(on_dockerd, f"{CTL} kind"),
+        "kind on knarr's engine": Contender(on_knarr, "kind", f"--image {node_image}"),
+        "dockerd": Contender(on_dockerd, "kind", f"--image {node_image}"),
+    }
+
+
+def _one_cluster(contender: Contender) -> tuple[float, ...]:
+    """The figures of MEASURES."""
+    contender.sh("sync; docker version")  # knarr's engine exits when it is idle
+    before = _pids()
+    try:
+        create_s = contender.time(f"{contender.kind} create cluster --wait 5m {contender.create_flags}")
+        wait_until(lambda: contender.sh("kubectl get serviceaccounts -o name"), "the default service account")
+        load_s = contender.time(
+            f"{contender.kind} load docker-image {APP}; "
+            f"kubectl run app --image={APP} --image-pull-policy=Never --command -- busybox httpd -f; "
+            "kubectl wait pod/app --for=condition=Ready --timeout=5m"
+        )
+        time.sleep(SETTLE_S)
+        added = _pids() - before
+        memory_mib = sum(map(pss_mib, added))
+        used_s = sum(map(cpu_s, added))
+        time.sleep(IDLE_S)
+        idle_ms = 1000 * (sum(map(cpu_s, added)) - used_s) / IDLE_S
+    finally:
+        delete_s = contender.time(f"{contender.kind} delete cluster")
+    return create_s, load_s, delete_s, memory_mib, idle_ms
+
+
+def _pids() -> set[int]:
+    return {int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()}
