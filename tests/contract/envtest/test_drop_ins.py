@@ -200,12 +200,13 @@ def test_a_makefile_that_installs_setup_envtest_uses_ours(tmp_path: Path) -> Non
     assert "never started knarr's kube-apiserver" in result.stderr
 
 
-def test_the_messages_that_envtest_hides_are_printed_after_the_command() -> None:
+def test_the_messages_that_envtest_hides_are_printed_after_the_command(tmp_path: Path) -> None:
     script = f'env -i "$TEST_ASSET_KUBE_APISERVER" {" ".join(REQUIRED)} --event-ttl=1s --profiling=false 2>/dev/null'
     argv = [*CTL, "test-cluster", "--envtest", "--", "sh", "-c", script]
-    warning, error = subprocess.run(argv, capture_output=True, text=True, check=False).stderr.splitlines()
+    result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
+    warning, error = result.stderr.splitlines()
     assert warning == "kube-apiserver: warning: --event-ttl=1s has no effect"
-    assert error.startswith("kube-apiserver: error:") and "certs/apiserver.crt" in error
+    assert error.startswith("kube-apiserver: error:") and "ca.crt" in error
 
 
 def test_only_its_own_files_are_replaced(tmp_path: Path) -> None:
