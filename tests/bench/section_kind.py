@@ -91,6 +91,8 @@ def _set_up(stack: ExitStack, path: Path, archive: str) -> dict[str, Contender]:
     stack.callback(ours.sh, f"{CTL} down --purge")
     ours.sh(f"{CTL} image from-host busybox --tag {APP}; docker save -o {path}/app.tar {APP}; docker load -i {archive}")
     node_image = theirs.sh(f"docker load -qi {path}/app.tar; docker load -qi {archive}").split()[-1]
+    for engine in (ours, theirs):  # no round pays for the first use of the image
+        engine.sh(f"docker run --rm --network none --entrypoint true {node_image}")
     return {
         "ctl kind": Contender(on_dockerd, f"{CTL} kind"),
         "kind on knarr's engine": Contender(on_knarr, "kind", f"--image {node_image}"),
