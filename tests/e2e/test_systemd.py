@@ -27,4 +27,4 @@ def test_a_user_without_cgroups_learns_why_systemd_cannot_run() -> None:
     with host_shell("user") as sh:
         sh(systemd.create_image())
         assert "is systemd, which must create cgroups" in sh(f"! {systemd.run(systemd.INIT)} 2>&1")
-        assert sh("ctl container run --rm systemd:host /lib/systemd/systemd --version").startswith("systemd ")
+        assert sh("ctl container run --rm --init systemd:host /lib/systemd/systemd --version").startswith("systemd ")

@@ -9,14 +9,13 @@ from knarr.cri_runtime.engine.programs import find_program
 from knarr.cri_runtime.engine.runtime import Runtime
 
 NAMES = ("init", "systemd")
-QUERIES = ("--version", "--help", "-h", "--test", "--dump-configuration-items")
-"""With these arguments, systemd only prints something."""
 
 
 async def check_cgroups(runtime: Runtime, container: Container) -> None:
     """Raise EngineError if the container boots systemd, and the engine has no cgroups."""
-    command, *arguments = container.command
-    if PurePosixPath(command).name not in NAMES or any(argument in QUERIES for argument in arguments):
+    command = container.command[0]
+    is_process_1 = not (container.host["Init"] or container.host["PidMode"])
+    if not is_process_1 or PurePosixPath(command).name not in NAMES:
         return
     if detect().version == "none" and await find_program(runtime, container, command) == "systemd":
         raise EngineError(
