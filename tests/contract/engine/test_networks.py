@@ -349,7 +349,7 @@ def test_a_running_container_keeps_a_route_and_its_ports_when_it_changes_network
     assert rejection(lambda: front.connect(web.it)) == (403, "endpoint with name web already exists in network front")
     bridge.disconnect(web.it)
     assert is_connected("front") and "eth0" not in web.sh("ip link")
-    assert web.run("grep -v localhost /etc/hosts").split() == [web.ip("front"), "web", "192.0.2.9", "mine"]
+    assert web.run("grep -v -e localhost -e ip6- /etc/hosts").split() == [web.ip("front"), "web", "192.0.2.9", "mine"]
     bridge.connect(web.it)
     front.disconnect(web.it)
     assert is_connected("bridge")

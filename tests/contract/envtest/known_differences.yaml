@@ -82,6 +82,10 @@ api:
     ^warnings .*: knarr \[\], .*(IPv6 CIDR value|driver names should be lowercase)
   reason: knarr does not warn about upper case in ranges and driver names.
 - match: >-
+    ^fact x-kubernetes-list-type .*Status\.details
+  reason: Kubernetes gives a list type to this field, which is not a list.
+  versions: ["1.34"]
+- match: >-
     ^fact enum .*ServiceSpec\.ipFamilies
   reason: Kubernetes publishes the empty string, which it refuses.
 - match: >-
