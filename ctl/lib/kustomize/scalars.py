@@ -1,9 +1,10 @@
 """Scalars whose spelling matters, because kustomize works on the text of a document and not on its values. Pure."""
 
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from knarr.formats.yaml_reader.nodes import Scalar
+if TYPE_CHECKING:  # the pytest fixture loads this module, also in an environment without PyYAML
+    from knarr.formats.yaml_reader.nodes import Scalar
 
 
 @dataclass(frozen=True, repr=False)
@@ -11,7 +12,7 @@ class Spelled:
     """A scalar that JSON spells differently, such as ``1.10``, ``0644``, or nothing at all for null."""
 
     text: str
-    value: Scalar
+    value: "Scalar"
 
     def __repr__(self) -> str:
         return self.text
@@ -24,7 +25,7 @@ class FlowMapping(dict[str, Any]):
     """A mapping that is written in braces. Anywhere below it, kustomize prints a blank value as an empty string."""
 
 
-def spelled(text: str, value: Scalar) -> object:
+def spelled(text: str, value: "Scalar") -> object:
     """The value, with its text if that cannot be derived from it."""
     if isinstance(value, str) or text == as_text(value):
         return value
