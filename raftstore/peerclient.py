@@ -82,8 +82,8 @@ class Members:
 
     def _stub(self, url: str) -> rpc.RaftStub:
         if url not in self._stubs:
-            options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_reconnect_backoff_ms", 200)]
-            channel = open_channel(url, self._tls if url.startswith("https:") else None, options)
+            tls = self._tls if url.startswith("https:") else None
+            channel = open_channel(url, tls, backoff=False)  # or a member that has just started would count as down
             self._channels.append(channel)
             self._stubs[url] = rpc.RaftStub(channel)
         return self._stubs[url]

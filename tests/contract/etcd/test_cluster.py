@@ -6,7 +6,7 @@ import signal
 import subprocess
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import IO, Any
 
@@ -291,6 +291,33 @@ async def test_programs_manage_members_over_their_peer_urls(
     async with Members(["http://127.0.0.1:1"], None) as nobody:
         with pytest.raises(Unavailable, match="no member of the store is responding"):
             await nobody.list()
+
+
+async def test_a_member_responds_at_once_after_a_refused_connection(
+    new_cluster: Callable[..., Cluster], tmp_path: Path
+) -> None:
+    cluster = new_cluster()
+    await asyncio.to_thread(cluster.start, 1)
+    peer_port = int(cluster.members["m1"].peer_url.rpartition(":")[2])
+    is_disconnected = asyncio.Event()
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(OSError), closing(writer):
+            while data := await reader.read(1 << 16):
+                writer.write(data)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        peer_reader, peer_writer = await asyncio.open_connection("127.0.0.1", peer_port)
+        await asyncio.gather(copy(reader, peer_writer), copy(peer_reader, writer))
+        is_disconnected.set()
+
+    # A relay stands for the member, because a process would not start before gRPC's backoff has ended.
+    async with Members([f"unix://{tmp_path}/peer"], None) as members:
+        with pytest.raises(Unavailable):
+            await members.list()
+        with closing(await asyncio.start_unix_server(relay, tmp_path / "peer")):
+            assert len(await members.list()) == 1
+    await is_disconnected.wait()
 
 
 async def test_a_leader_that_has_just_lost_its_quorum_does_not_count(new_cluster: Callable[..., Cluster]) -> None:
