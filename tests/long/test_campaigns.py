@@ -44,7 +44,7 @@ CAMPAIGNS = {
     "tests/contract/engine/test_crashes.py",
     "soak-runtime": f"KNARR_SOAK_CYCLES={size(10000, 500)} KNARR_SOAK_EXECS={size(100000, 5000)} {PYTEST} "
     "tests/contract/cri/test_soak.py",
-    "soak-pods": f"python -m tests.soak.pods {size(10000, 3000)}",
+    "soak-pods": f"python -m tests.soak.pods {size(10000, 5000)}",
     "soak-machines": f"python -m tests.soak --seed {SEED} --seconds {size(3600, 600)}",
     "versions": "python -m tests.versions",
     "guest-cgroup2": f"python -m tests.guest -- {PYTEST} {size(KERNEL_TESTS, CGROUP_TESTS)}",

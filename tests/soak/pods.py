@@ -7,12 +7,15 @@ from statistics import linear_regression
 
 from knarr import Client, Cluster
 from knarr.control.api.codec import from_json
+from knarr.control.apiserver.objects.event_leases import EVENTS_MAX
 from knarr.protos.k8s import core_v1_pb2 as core
 from tests.soak import growth
 
 AT_ONCE, SAMPLE_EVERY = 10, 200
 GROWTH_MAX_KIB = 512
-"""Per SAMPLE_EVERY pods, over the last third of the run. The store is exempt: it holds hours of history."""
+"""Per SAMPLE_EVERY pods, after WARM_UP. The store is exempt: it holds hours of history."""
+WARM_UP = EVENTS_MAX // 4
+"""Each pod has four events. After this many pods, the API server's events and all other caches are at their limits."""
 
 
 async def cycle(client: Client, number: int) -> None:
@@ -41,12 +44,15 @@ async def run(cluster: Cluster, cycles: int) -> growth.Samples:
 
 
 def main() -> int:
+    cycles = int(sys.argv[1])
+    if cycles < 2 * WARM_UP:
+        sys.exit(f"use at least {2 * WARM_UP} pods: memory grows until the caches are full, and then fluctuates")
     with Cluster() as cluster:
         cluster.ctl("image", "from-host", "busybox", "--tag", "busybox:host")
-        samples = asyncio.run(run(cluster, int(sys.argv[1])))
+        samples = asyncio.run(run(cluster, cycles))
     slopes = {}
     for (name, _), series in sorted(samples.items()):
-        last = [memory for memory, _ in series[-max(len(series) // 3, 2) :]]
+        last = [memory for memory, _ in series[WARM_UP // SAMPLE_EVERY :]]
         slopes[name] = linear_regression(range(len(last)), last).slope
         print(f"{name}: {slopes[name]:.0f} KiB per {SAMPLE_EVERY} pods")
     return int(any(slope > GROWTH_MAX_KIB for name, slope in slopes.items() if name != "store"))
