@@ -22,6 +22,7 @@ from knarr.ctl.dev.targets.origin import Origin, image_owner, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state.settings import read_settings
 from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
 
@@ -182,7 +183,7 @@ def dev(
 def _run(context: Context, flags: Flags) -> None:
     typed = to_selection(flags)
     run_on = flags.run_on or ""
-    interview = Interview(typed, context.namespace, flags.ask, run_on)
+    interview = Interview(typed, context.namespace, flags.ask, run_on, _namespace_of(context))
     if flags.dry_run:
         interview.complete(is_final=True)
         _print_plan(context, interview.selection, run_on, as_json=bool(flags.output))
@@ -259,7 +260,10 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
     then fetched.
     """
     from knarr.ctl.dev.session import Display, Local, develop
+    from knarr.ctl.dev.targets.pods.supplies import check_needs
 
+    has_node_files = read_settings(context.layout).node_files
+    interview.ask_for_values(lambda plan: run_blocking(check_needs(objects, has_node_files, plan)))
     logs = flags.logs if flags.logs or flags.no_logs else None
     display = Display(logs, flags.verbose)
     local = None if flags.local is None else Local(flags.local, flags.services)
@@ -276,11 +280,16 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
 def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bool) -> None:
     from knarr.ctl.dev.display.dry_run import print_plan
 
-    try:
-        namespace = context.current_namespace()
-    except NoCluster:
-        namespace = "default"
+    namespace = _namespace_of(context)
     print_plan(selection, namespace, bool(context.namespace), run_on, as_json)
+
+
+def _namespace_of(context: Context) -> str:
+    """The current namespace, also before there is a cluster."""
+    try:
+        return context.current_namespace()
+    except NoCluster:
+        return "default"
 
 
 def _settle_ownership(

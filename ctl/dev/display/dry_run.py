@@ -20,6 +20,7 @@ from knarr.ctl.dev.plan.steps import (
     Step,
     list_builds,
     list_forwards,
+    list_needs,
     list_objects,
     list_watches,
     shorten,
@@ -82,7 +83,8 @@ def _describe_plan(
     else:
         placement = Placement(PODS, "it consists of Kubernetes objects")
     request = Request(selection, directory, placement, release, namespace)
-    application = make_plan(request, sources).application
+    plan = make_plan(request, sources)
+    application = plan.application
     files = project.files if project else choice.files
     return {
         "files": [shorten(str(name)) for name in files],
@@ -93,6 +95,7 @@ def _describe_plan(
         "build": list(list_builds(application)),
         "releases": [_describe_release(release) for release in application.releases],
         "deploy": list(list_objects(application)),
+        "missing": list(list_needs(plan)),
         "watch": list(list_watches(application)),
         "reload": _list_reloads(sources),
         "forward": list(list_forwards(application)),
@@ -154,17 +157,18 @@ def _format_plan(plan: dict[str, Any]) -> Iterator[str]:
     sections = {
         "Build": _lines(plan["build"], _BUILD),
         "Deploy": _lines(plan["releases"], _RELEASE) + _lines(plan["deploy"], _OBJECT),
+        "Missing in a new cluster": [need["message"] for need in plan["missing"]],
         "Watch": _lines(plan["watch"], _WATCH) + reloads,
         "Forward": _lines(plan["forward"], _FORWARD),
         "Hooks": _lines(hooks, _HOOK),
         "Notes": plan["notes"],
     }
     for title, lines in sections.items():
-        if not lines and title in ("Hooks", "Notes"):
+        if not lines and title not in ("Build", "Deploy", "Watch", "Forward"):
             continue
         yield f"\n{title}:"
         for line in lines or ["nothing"]:
-            yield f"  {line}"
+            yield "  " + line.replace("\n", "\n    ")
 
 
 def _lines(items: list[Step], template: str) -> list[str]:

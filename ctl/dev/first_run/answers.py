@@ -42,6 +42,7 @@ class Answers:
 
     choices: dict[str, Choices] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)
+    object_values: dict[str, dict[str, str]] = field(default_factory=dict)
 
 
 def path_of(directory: Path) -> Path:
@@ -73,7 +74,9 @@ def read_answers(directory: Path) -> Answers:
             )
             return Answers()
         choices = {key: _parse_choices(item) for key, item in stored["choices"].items()}
-        return Answers(choices, _parse_strings(stored["variables"]))
+        objects = stored.get("object_values", {})  # version 0.3 did not write them
+        object_values = {name: _parse_strings(values) for name, values in objects.items()}
+        return Answers(choices, _parse_strings(stored["variables"]), object_values)
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
         warn(f"the earlier answers in {path} cannot be read, and are not used: delete that file")
         return Answers()

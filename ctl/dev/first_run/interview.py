@@ -7,10 +7,11 @@ it makes the offers of ``project/offers.py``. Each question is asked at most onc
 import io
 import os
 import re
+import secrets
 import shlex
 import stat
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, redirect_stderr
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, redirect_stderr, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,6 +20,9 @@ from knarr.ctl.client.objects.charts import NO_CLUSTER, ChartError, Release
 from knarr.ctl.dev import prompts
 from knarr.ctl.dev.first_run.answers import Choices, read_answers, write_answers
 from knarr.ctl.dev.plan.images import link_references
+from knarr.ctl.dev.plan.needs import Need
+from knarr.ctl.dev.plan.placement import PODS, Placement
+from knarr.ctl.dev.plan.plan import Plan, Request, plan_for_pods
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
 from knarr.ctl.dev.project.choice import Selection, choose_files
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
@@ -35,6 +39,7 @@ from knarr.ctl.dev.project.questions import (
     format_problems,
 )
 from knarr.ctl.dev.project.startup import settle_files
+from knarr.ctl.dev.targets.pods.supplies import can_supply
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.progress import report_progress, warn
 
@@ -42,6 +47,11 @@ _PUBLIC_VARIABLE = re.compile(
     r"(.*[_.])?(port|host|name|user|username|tag|version|dir|path|domain)", re.IGNORECASE
 )
 """The values of all other variables are not shown while they are typed."""
+_PASSWORD = re.compile(
+    r".*(pass(wd|word)?|pwd|secret.?key(.?base)?|(jwt|session|cookie).?secret)", re.IGNORECASE
+)
+"""Any random text will do for these keys, unlike for a token that another party issues."""
+_KEY = re.compile(r"[-.\w]+", re.ASCII)
 
 
 class Interview:
@@ -51,9 +61,16 @@ class Interview:
     """
 
     def __init__(
-        self, typed: Selection, namespace: str | None, asks_again: bool = False, run_on: str = ""
+        self,
+        typed: Selection,
+        namespace: str | None,
+        asks_again: bool = False,
+        run_on: str = "",
+        current_namespace: str = "default",
     ) -> None:
-        """The arguments are those of the command line. Raises CtlError."""
+        """All arguments but the last are those of the command line. Raises CtlError."""
+        self._release = Release(NO_CLUSTER, namespace or current_namespace)
+        self._application: Application | None = None
         self._typed = typed
         self._namespace = namespace
         self._run_on = run_on
@@ -64,6 +81,7 @@ class Interview:
         if asks_again:
             self._answers.choices.pop(key, None)
             self._answers.variables.clear()
+            self._answers.object_values.clear()
             write_answers(self._directory, self._answers)
         self._choices = self._answers.choices.setdefault(key, Choices())
         self._asked: set[str] = set()
@@ -81,6 +99,7 @@ class Interview:
             selection,
             variables=dict(self._answers.variables),
             chart_values=values,
+            object_values=dict(self._answers.object_values),
             may_copy_examples=self._may_copy_examples,
         )
 
@@ -120,6 +139,25 @@ class Interview:
             self._print_command()
         return is_answered
 
+    def ask_for_values(self, check_needs: Callable[[Plan], Sequence[Need]]) -> None:
+        """Ask for the Secrets and ConfigMaps that the cluster lacks. Raises CtlError, ApiError."""
+        if self._application is None or not prompts.has_terminal():
+            return
+        request = Request(
+            self.selection, Path.cwd(), Placement(PODS), self._release, self._namespace
+        )
+        plan = None
+        with _silently(), any_custom_kind(), suppress(CtlError):  # the real load reports it
+            plan = plan_for_pods(self._application, request)
+        stored = self._answers.object_values
+        for need in check_needs(plan) if plan else ():
+            if not need.takes_values or can_supply(need, stored):
+                continue
+            values = _enter_values(need, stored.get(str(need.key), {}))
+            if values:
+                stored[str(need.key)] = values
+                write_answers(self._directory, self._answers)
+
     def _find_offers(self) -> list[Question]:
         """Load the project without a cluster, and return its offers.
 
@@ -127,12 +165,14 @@ class Interview:
         other errors.
         """
         directory = Path.cwd()
-        release = Release(NO_CLUSTER, self._namespace or "default")
+        release = self._release
+        self._application = None
         with _silently(), any_custom_kind():
             choice = choose_files(self.selection, directory, set())
             try:
                 selection, choice = settle_files(self.selection, directory, release)
                 application = self._load(selection, directory, release)
+                self._application = application
                 return find_offers(application, choice, self.selection, directory)
             except UnansweredError:
                 raise
@@ -266,6 +306,35 @@ class Interview:
                 f"cannot use the directory {subdirectory} that you chose: {err.strerror}. "
                 "Run: ctl dev --ask"
             )
+
+
+def _enter_values(need: Need, known: dict[str, str]) -> dict[str, str]:
+    """The ``known`` values of an object and those that it lacks; none if the user omits one."""
+    report_progress(f"{need.user} needs {need.key}, which the project does not define.")
+    values = dict(known)
+    for name in need.fields:
+        values[name] = values.get(name) or _enter_value(need, name)
+        if not values[name]:
+            return {}
+    while need.has_open_fields:
+        name = prompts.enter("  A variable that it should have (Enter if no more):").strip()
+        if not name:
+            break
+        if not _KEY.fullmatch(name):
+            report_progress("  Type only its name, such as DB_PASSWORD.")
+        elif value := _enter_value(need, name):
+            values[name] = value
+    return values
+
+
+def _enter_value(need: Need, name: str) -> str:
+    is_password = bool(_PASSWORD.fullmatch(name))
+    is_secret = need.key.kind == "Secret" and not _PUBLIC_VARIABLE.fullmatch(name)
+    hint = "Enter generates one" if is_password else "Enter skips"
+    value = prompts.enter(f"  {name} ({hint}):", is_secret=is_secret)
+    if is_password and not value:
+        return secrets.token_hex(16)  # it needs no quoting in a URL or a shell
+    return value
 
 
 def create_file(question: CreateFile) -> None:

@@ -6,7 +6,7 @@ identity.
 """
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from knarr.control.api.serialization.documents import Document
@@ -21,6 +21,7 @@ from knarr.ctl.dev.project.application import (
     load_compose_project,
 )
 from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.documents import UNKNOWN_KIND, value_at
 from knarr.ctl.dev.project.selection import select_services
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.project import Project
@@ -53,6 +54,8 @@ class Plan:
     defined_objects: Sequence[Document] = ()
     defined_services: Collection[str] = ()
     """These two include what is not selected, which is neither deployed nor deleted."""
+    unknown_objects: Sequence[Document] = ()
+    """The objects of charts whose kinds the cluster lacks. The other fields omit them."""
 
     @property
     def project(self) -> Project:
@@ -72,10 +75,20 @@ def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None
     application = load_application(
         selection, request.directory, sources, release, request.namespace, run_hooks
     )
-    assign_namespaces(application.documents, release.namespace, request.namespace)
-    linked = link_references(application)
-    selected = select_services(linked, selection.services)
-    return Plan(request.adapt(selected), application.documents, set(application.project.services))
+    return plan_for_pods(application, request)
+
+
+def plan_for_pods(application: Application, request: Request) -> Plan:
+    """The plan for an application that has been loaded. Raises CtlError."""
+    known: list[Document] = []
+    unknown: list[Document] = []
+    for document in application.documents:
+        is_known = value_at(document, "metadata", "annotations", UNKNOWN_KIND) is None
+        (known if is_known else unknown).append(document)
+    assign_namespaces(known, request.release.namespace, request.namespace)
+    linked = link_references(replace(application, documents=known))
+    selected = select_services(linked, request.selection.services)
+    return Plan(request.adapt(selected), known, set(application.project.services), unknown)
 
 
 def _plan_for_engine(request: Request, sources: set[Path]) -> Plan:

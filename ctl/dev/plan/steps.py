@@ -1,14 +1,17 @@
 """Lists the steps of a plan with their reasons, by the same functions that the edit loop uses."""
 
 from collections.abc import Iterator
-from os.path import relpath
+from os.path import lexists, relpath
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from knarr.control.api.cluster import default_objects
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.plan.exposure import exposed_objects
+from knarr.ctl.dev.plan.needs import HOST_PATH, Found, describe, find_needs
+from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import Application
-from knarr.ctl.dev.project.documents import containers_of, key_of, template_of
+from knarr.ctl.dev.project.documents import Key, containers_of, key_of, template_of
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.build_order import bases_of, in_build_order
 from knarr.ctl.projects.compose.model import Service
@@ -67,6 +70,17 @@ def _describe_dockerfile(name: str, service: Service) -> str:
     if not Path(path).is_file():
         warn(f"the build of {name} needs {path}, which does not exist")
     return path
+
+
+def list_needs(plan: Plan) -> Iterator[Step]:
+    """What the plan would lack in a new cluster on this host."""
+    namespaces = ("default", "kube-system", "kube-public", "kube-node-lease")
+    keys = [Key("Namespace", "", name) for name in namespaces]
+    keys.append(Key("IngressClass", "", default_objects.ingress_class().metadata.name))
+    keys.append(Key("StorageClass", "", default_objects.storage_class().metadata.name))
+    for need in find_needs(plan, dict.fromkeys(keys, Found())):
+        if need.key.kind != HOST_PATH or not lexists(need.key.name):
+            yield {**need.key._asdict(), "keys": list(need.fields), "message": describe(need)}
 
 
 def list_objects(application: Application) -> Iterator[Step]:

@@ -375,32 +375,31 @@ def _check_placeholders(application: Application, selection: Selection, director
         services = application.services_by_image.get(image)
         if services:
             built = application.project.image_of(services[0])
-            warn(
-                f"the image {image} is a placeholder, so the build {built} runs in its place. "
-                f"To name it, {_placeholder_remedy(keys)}"
-            )
+            remedy = f". To name it, specify {_name_flags(keys)}" if keys else ""
+            warn(f"the image {image} is a placeholder, so the build {built} runs instead{remedy}")
         elif image in images_of(needed):
             questions += _ask_about_placeholder(image, keys, directory)
     if questions:
         raise UnansweredError(questions)
 
 
-def _placeholder_remedy(keys: Sequence[str]) -> str:
-    if not keys:
-        return "write it in the manifest"
-    flags = " ".join(f"--set {key}=NAME" for key in keys)
-    return f"specify {flags}"
+def _name_flags(keys: Sequence[str]) -> str:
+    return " ".join(f"--set {key}=NAME" for key in keys)
 
 
 def _ask_about_placeholder(image: str, keys: Sequence[str], directory: Path) -> list[Question]:
-    """Ask for the chart's values ``keys``, or for a Dockerfile if there are none."""
-    problem = f"the image {image} is a placeholder. To give it a name, {_placeholder_remedy(keys)}"
-    if keys:
-        prompt = f"The chart's image {image} is a placeholder. The value of"
-        return [EnterSetting(problem, f"{prompt} {key}", key, "") for key in keys]
+    """Ask for a Dockerfile, or else for the chart's values ``keys``."""
+    problem = f"the image {image} is a placeholder"
     flags = [image_flag(image, path, directory) for path in find_dockerfiles(directory)]
     options = [option_for(flag) for flag in flags]
+    if keys:
+        problem += f". To give it a name, specify {_name_flags(keys)}"
+    elif not options:
+        problem += ", and no Dockerfile can build it: write an image's name in the manifest"
     if options:
         commands = format_commands([option.label for option in options])
         problem += f". To build it, run:{commands}"
+    elif keys:
+        prompt = f"The chart's image {image} is a placeholder. The value of"
+        return [EnterSetting(problem, f"{prompt} {key}", key, "") for key in keys]
     return [Choose(problem, f"The image {image} is a placeholder. What builds it?", options)]

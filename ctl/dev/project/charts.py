@@ -7,13 +7,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.control.api.codec import DecodeError, from_json
-from knarr.control.api.kinds import KINDS, UnknownKind, by_kind
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import (
     CHART_FILE,
     NO_CLUSTER,
     ChartError,
-    Preview,
     Release,
     in_namespace,
     is_chart,
@@ -22,12 +20,18 @@ from knarr.ctl.client.objects.charts import (
 )
 from knarr.ctl.client.objects.manifests import Rendered, read_manifests
 from knarr.ctl.dev.project.chart_dependencies import DEPENDENCY_FILES, LOCK_FILES
-from knarr.ctl.dev.project.documents import CHART, add_metadata, key_of
+from knarr.ctl.dev.project.documents import (
+    CHART,
+    UNKNOWN_KIND,
+    add_metadata,
+    key_of,
+    name_empty_images,
+)
 from knarr.ctl.dev.project.examples import file_not_found
+from knarr.ctl.dev.project.placeholders import find_switch
 from knarr.ctl.dev.project.subcharts import local_subcharts, refresh_subcharts
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
-from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.rules import ALL_FILES
 
 CHART_FILES = (*DEPENDENCY_FILES, *LOCK_FILES, "values.yaml", "values.schema.json", ".helmignore")
@@ -39,6 +43,14 @@ class Objects(NamedTuple):
 
     documents: list[Document]
     releases: list[Release]
+
+
+class Preview(NamedTuple):
+    """The objects of a chart's crds/, those of its templates, and those of unknown kinds."""
+
+    definitions: list[Document]
+    objects: list[Document]
+    unknown: list[Document]
 
 
 def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
@@ -58,13 +70,13 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
             may_change = release.updates_dependencies and not is_dry_run
             refresh_subcharts(Path(release.chart), may_change)
         try:
-            definitions, objects = preview_objects(release, str(number))
+            definitions, objects, unknown = preview_objects(release, str(number))
         except ChartError as err:
             missing = [file for file in release.files() if not os.path.lexists(file)]
             if missing:
                 raise err from file_not_found(missing[0])
             raise
-        documents += definitions + objects
+        documents += definitions + objects + unknown
     return Objects(documents, named)
 
 
@@ -85,11 +97,13 @@ def preview_objects(release: Release, number: str) -> Preview:
         manifests = read_manifests([text], validation="warn")
         definitions = [manifest.known_fields() for manifest in manifests]
     require_types(objects, release)
-    _warn_about_versions(objects, release)
-    objects = in_namespace(objects, release.namespace)  # helm reports unknown kinds
+    name_empty_images(objects)
     for document in objects:
         add_metadata(document, "annotations", CHART, number)
-    return Preview(definitions, objects)
+    unknown = [document for document in objects if not in_namespace([document], release.namespace)]
+    for document in unknown:
+        add_metadata(document, "annotations", UNKNOWN_KIND, find_switch(release.chart, document))
+    return Preview(definitions, in_namespace(objects, release.namespace), unknown)
 
 
 def require_types(documents: Sequence[Document], release: Release) -> None:
@@ -99,19 +113,6 @@ def require_types(documents: Sequence[Document], release: Release) -> None:
             from_json(document, unknown=[])
         except DecodeError as err:
             fail(f"error validating {key_of(document)} of the chart {release.chart}: {err}")
-
-
-def _warn_about_versions(documents: Sequence[Document], release: Release) -> None:
-    """For a version that Kubernetes has removed, helm only suggests installing CRDs."""
-    groups = {kind.group for kind in KINDS} | {"extensions"}
-    for document in documents:
-        group = document["apiVersion"].rpartition("/")[0]
-        if group not in groups:
-            continue
-        try:
-            by_kind(document["apiVersion"], document["kind"])
-        except UnknownKind as err:
-            warn(f"{key_of(document)} of the chart {release.chart}: {err}")
 
 
 def sources_of(release: Release) -> list[Path]:

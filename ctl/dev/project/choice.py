@@ -56,8 +56,9 @@ class Selection:
     may_copy_examples: bool = True
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     chart_values: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """These two are the user's answers for Compose and for Helm. Never print them: they may be
-    secrets."""
+    object_values: Mapping[str, Mapping[str, str]] = field(default_factory=dict, repr=False)
+    """These three are the user's answers for Compose, for Helm, and for missing Secrets and
+    ConfigMaps. Never print them: they may be secrets."""
 
     @property
     def needs_chart(self) -> bool:

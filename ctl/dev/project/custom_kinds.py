@@ -8,7 +8,6 @@ from knarr.control.api.custom.definitions import kinds_of
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import KINDS, KNOWN
 from knarr.control.client.http.discovery import synthesize_definitions
-from knarr.ctl.projects.progress import warn
 from knarr.protos.knarr.cluster_pb2 import Resource
 
 _STAGES = ("", "alpha1", "alpha2", "alpha3", "alpha4", "beta1", "beta2", "beta3", "beta4")
@@ -24,10 +23,6 @@ def any_custom_kind() -> Iterator[None]:
         kind, _, group = name.partition(".")
         if "." not in group or any(group == known.group for known in KINDS):
             return
-        warn(
-            f"{kind} of {group} is not a built-in kind: "
-            "install its CustomResourceDefinition before you deploy"
-        )
         KNOWN.define(name, _in_usual_versions(kind, group))
         assumed.append(name)
 

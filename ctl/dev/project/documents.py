@@ -1,10 +1,11 @@
 """Reads and labels the documents of Kubernetes objects. Pure."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
 from typing import Any, NamedTuple
 
 from knarr.control.api.codec import DecodeError, from_json
+from knarr.control.api.kinds import KINDS
 from knarr.control.api.serialization.documents import Document
 
 PLACEHOLDER = "knarr-placeholder"
@@ -17,6 +18,13 @@ SKAFFOLD = "knarr.dev/skaffold"
 """An annotation of the objects that a Skaffold configuration lists."""
 CHART = "knarr.dev/chart"
 """An annotation of a Helm release's objects: its position among all releases, from 1."""
+UNKNOWN_KIND = "knarr.dev/unknown-kind"
+"""An annotation of a chart's objects of unknown kinds: the value that enables it, if any."""
+SUPPLIED = "knarr.dev/supplied"
+"""An annotation of the Secrets and ConfigMaps that were created from the user's answers."""
+SETTINGS = ("ConfigMap", "Secret")
+"""The kinds whose content is part of the revision of the pods that use them."""
+_BUILT_IN_GROUPS = {"extensions", *(kind.group for kind in KINDS)}
 WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
 
 
@@ -49,20 +57,43 @@ def template_of(document: Document) -> Document | None:
     """The pod template of an object, which for a pod is the object itself."""
     template: Any = document
     if document["kind"] == "CronJob":
-        template = _value_at(document, "spec", "jobTemplate", "spec", "template")
+        template = value_at(document, "spec", "jobTemplate", "spec", "template")
     elif document["kind"] != "Pod":
-        template = _value_at(document, "spec", "template")
-    has_containers = bool(_value_at(template, "spec", "containers"))
+        template = value_at(document, "spec", "template")
+    has_containers = bool(value_at(template, "spec", "containers"))
     return template if has_containers else None
 
 
-def _value_at(value: Any, *keys: str) -> Any:
+def value_at(value: Any, *keys: str) -> Any:
     """The value at a path of keys; None if the path leads through anything but mappings."""
     for key in keys:
         if not isinstance(value, dict):
             return None
         value = value.get(key)
     return value
+
+
+def is_custom(api_version: str) -> bool:
+    """Whether a group is not one of those that Kubernetes has, or once had."""
+    return api_version.rpartition("/")[0] not in _BUILT_IN_GROUPS
+
+
+def settings_in(value: object, namespace: str) -> Iterator[tuple[Key, str, Document]]:
+    """The ConfigMaps and Secrets that a pod spec uses, each with its field's name and value."""
+    if isinstance(value, list):
+        for item in value:
+            yield from settings_in(item, namespace)
+    elif isinstance(value, dict):
+        for field, item in value.items():
+            if not isinstance(item, dict):
+                yield from settings_in(item, namespace)
+            elif field in ("configMap", "configMapRef", "configMapKeyRef"):
+                yield Key("ConfigMap", namespace, item.get("name", "")), field, item
+            elif field in ("secret", "secretRef", "secretKeyRef"):
+                name = item.get("secretName") or item.get("name", "")
+                yield Key("Secret", namespace, name), field, item
+            else:
+                yield from settings_in(item, namespace)
 
 
 def defined_by(documents: Sequence[Document]) -> Callable[[Document], bool]:
@@ -103,6 +134,23 @@ def images_of(documents: Sequence[Document]) -> dict[str, list[str]]:
             if container.get("image"):
                 images.setdefault(container["image"], []).append(metadata.get("name", ""))
     return dict(sorted(images.items()))
+
+
+def name_empty_images(documents: Sequence[Document]) -> None:
+    """Give each container without an image a placeholder such as ``<web>``, in place.
+
+    Its name is the workload's, so that each gets its own build. An operator may supply the image
+    of a custom resource.
+    """
+    for document in documents:
+        template = template_of(document)
+        if not template or is_custom(document["apiVersion"]):
+            continue
+        workload = value_at(document, "metadata", "name")
+        empty = [container for container in containers_of(template) if not container.get("image")]
+        for container in empty:
+            suffix = f"-{container.get('name')}" if len(empty) > 1 else ""
+            container["image"] = f"<{workload}{suffix}>"
 
 
 def add_metadata(document: Document, section: str, key: str, value: str) -> None:

@@ -6,10 +6,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from knarr.control.api.serialization.documents import Document
 from knarr.cri_runtime.images.errors import InvalidReference
 from knarr.cri_runtime.images.oci.reference import parse
 from knarr.ctl.client.objects.charts import Release
-from knarr.ctl.dev.project.discovery.files import peek_mapping
+from knarr.ctl.dev.project.discovery.files import peek_mapping, words_of
 from knarr.ctl.dev.project.questions import EnterVariable
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError
@@ -20,6 +21,7 @@ _REQUIRED = re.compile(
     r'required\s+"[^"]*"\s+\$?\.Values\.([\w.]+)'  # as a call
     r"|\.Values\.([\w.]+)\s*\|\s*required\b"  # in a pipeline
 )
+_SWITCH = re.compile(r"\s*\{\{-?\s*if\s+\$?\.Values\.([\w.]+)\s*-?\}\}")
 
 
 class _TemplateFailure(NamedTuple):
@@ -47,6 +49,7 @@ def keys_of_placeholder(image: str, releases: Sequence[Release]) -> list[str]:
             values.update(_leaves(peek_mapping(file), ""))
     invalid = []
     empty = []
+    unset = []
     for key, value in values.items():
         last_part = key.rpartition(".")[2]
         if not _IMAGE_KEY.search(last_part):
@@ -55,7 +58,23 @@ def keys_of_placeholder(image: str, releases: Sequence[Release]) -> list[str]:
             invalid.append(key)
         if not value and key.endswith("repository") and image.startswith(":"):
             empty.append(key)
-    return invalid or empty[:1]
+        if not value and last_part.lower().endswith("image") and re.fullmatch("<[^/]+>", image):
+            unset.append(key)
+    # Of several unset images, only that of the workload's name is known to be this one.
+    if len(unset) > 1:
+        unset = [key for key in unset if set(words_of(key)) & set(words_of(image))]
+    return invalid or empty[:1] or unset
+
+
+def find_switch(chart: str, document: Document) -> str:
+    """The value with whose ``if`` the templates of an object's kind begin; empty if in doubt."""
+    switches = set()
+    for path in Path(chart).glob("templates/**/*.y*ml"):
+        text = read_text(path) if path.is_file() else ""
+        if re.search(rf"^kind: +{re.escape(document['kind'])}\s", text, re.MULTILINE):
+            match = _SWITCH.match(text)
+            switches.add(match[1] if match else "")
+    return switches.pop() if len(switches) == 1 else ""
 
 
 def set_flag(key: str, value: str) -> str:

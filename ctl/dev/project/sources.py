@@ -17,6 +17,7 @@ from knarr.ctl.client.objects.manifests import (
 from knarr.ctl.dev.project.charts import Objects, read_releases
 from knarr.ctl.dev.project.discovery.candidates import require_choice
 from knarr.ctl.dev.project.discovery.files import is_manifest, is_other_configuration
+from knarr.ctl.dev.project.documents import name_empty_images
 from knarr.ctl.dev.project.placeholders import ask_for_value, set_flag
 from knarr.ctl.dev.project.questions import EnterVariable, UnansweredError, option_for
 from knarr.ctl.lib.console.text_files import SUFFIXES
@@ -100,6 +101,7 @@ def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -
     documents: list[Document] = []
     if files:
         documents = [manifest.document for manifest in read_manifests(files, sources=sources)]
+        name_empty_images(documents)
     releases = [replace(release, chart=chart) for chart in charts]
     try:
         rendered = read_releases(releases, sources)

@@ -13,7 +13,7 @@ from dataclasses import replace
 from os.path import relpath
 from pathlib import Path
 
-from knarr.control.api.kinds import by_kind
+from knarr.control.api.kinds import UnknownKind, by_kind
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.charts import Release
@@ -61,11 +61,11 @@ def settle_files(
 
 def own_annotations(client: Client, project: str, key: Key, api_version: str) -> Document | None:
     """The annotations of an object, if it exists and belongs to the project. Raises ApiError."""
-    kind = by_kind(api_version, key.kind)
-    namespace = key.namespace if kind.namespaced else ""
     try:
+        kind = by_kind(api_version, key.kind)
+        namespace = key.namespace if kind.namespaced else ""
         obj = run_blocking(client.get(kind.message, key.name, namespace=namespace))
-    except errors.NotFound:
+    except (errors.NotFound, UnknownKind):
         return None
     if obj.metadata.labels.get(PROJECT) != project:
         return None

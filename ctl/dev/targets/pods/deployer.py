@@ -20,6 +20,7 @@ from knarr.ctl.dev.project.documents import (
     chart_of,
     containers_of,
     key_of,
+    name_empty_images,
     template_of,
 )
 from knarr.ctl.dev.project.selection import providers, selects
@@ -150,6 +151,7 @@ class Deployer:
         application = self._require_plan().application
         versions = self._versions.current()
         if not application.is_converted:
+            name_empty_images(documents)
             self._prefer_local_images(documents)
             insert_references(documents, application.builders, versions)
         all_documents = [*settings, *documents]

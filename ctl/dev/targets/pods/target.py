@@ -16,22 +16,26 @@ from knarr.control.client import errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.charts import hook_events
 from knarr.ctl.client.objects.discovery import KindDiscovery
+from knarr.ctl.dev.plan.needs import Need, describe
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.documents import chart_of, key_of, template_of
+from knarr.ctl.dev.project.questions import Question, format_problems
 from knarr.ctl.dev.project.selection import providers
 from knarr.ctl.dev.targets.pods.deployer import Deployer, objects_of
 from knarr.ctl.dev.targets.pods.helm.releases import Progress
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.skaffold.steps import SkaffoldSteps
+from knarr.ctl.dev.targets.pods.supplies import can_supply, check_needs, supply
 from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
 from knarr.ctl.dev.targets.status import ServiceStatus
+from knarr.ctl.local.state.settings import read_settings
 from knarr.ctl.projects.compose.build_order import full_name
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.extension import Extension
 from knarr.ctl.projects.watch.loop import Loop, NeedsRebuild, Overlays
 from knarr.ctl.projects.watch.overlay import Overlay
@@ -68,6 +72,7 @@ class PodTarget:
         """See ``Target``."""
         with KindDiscovery(self._context):
             self._plan = make_plan(self._request, sources, self._skaffold.run_render_hooks)
+        self._warn_about_needs()
         application = self._plan.application
         for document in filter(template_of, application.documents):
             self.logs.add_source(key_of(document).name)
@@ -81,6 +86,9 @@ class PodTarget:
         project = self._plan.project
         if rebuilt is None:
             run_blocking(self._objects.ensure_namespace(self._request.release.namespace))
+            # The needs are checked again, because a hook may have created some objects since.
+            values = self._request.selection.object_values
+            run_blocking(supply(self._objects, self._check_needs(), values))
             self._versions.keep_only(held)
         self._deployer.prepare(self._plan, held, checks_all=rebuilt is None)
         for name, service in project.services.items():
@@ -210,6 +218,17 @@ class PodTarget:
                 if status.state.HasField("running"):
                     containers.append(PodContainer(pod, status.name))
         return containers
+
+    def _check_needs(self) -> list[Need]:
+        has_node_files = read_settings(self._context.layout).node_files
+        return run_blocking(check_needs(self._objects, has_node_files, self._plan))
+
+    def _warn_about_needs(self) -> None:
+        values = self._request.selection.object_values
+        needs = [need for need in self._check_needs() if not can_supply(need, values)]
+        if needs:
+            problems = [Question(describe(need), "") for need in needs]
+            warn(format_problems(problems, "the project needs more to run:"))
 
     def _is_behind(self) -> bool:
         """Whether the current plan is still to be applied."""

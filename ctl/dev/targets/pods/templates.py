@@ -6,7 +6,7 @@ and tells new pods from old ones.
 """
 
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import NamedTuple
@@ -17,20 +17,20 @@ from knarr.ctl.dev.project.documents import (
     PLACEHOLDER,
     PLACEHOLDER_PROGRAM,
     PROJECT,
+    SETTINGS,
     Key,
     accepts_metadata,
     add_metadata,
     containers_of,
     is_followed,
     key_of,
+    settings_in,
     template_of,
 )
 from knarr.ctl.dev.project.references import replace_references
 
 REVISION = "knarr.dev/revision"
 """An annotation of pods."""
-SETTINGS = ("ConfigMap", "Secret")
-"""The kinds whose content is part of the revision of the pods that use them."""
 
 
 class Version(NamedTuple):
@@ -126,7 +126,8 @@ def prepare(
             document["spec"].setdefault("revisionHistoryLimit", 0)
         if not accepts_metadata(document):  # its pods can be neither recognized nor replaced
             continue
-        used = [settings.get(setting) for setting in _settings_in(template["spec"], key.namespace)]
+        references = settings_in(template["spec"], key.namespace)
+        used = [settings.get(setting) for setting, _, _ in references]
         content = json.dumps([project_id, key, template, built.tokens, used], sort_keys=True)
         revision = sha256(content.encode()).hexdigest()[:16]
         add_metadata(template, "labels", PROJECT, project_id)
@@ -218,18 +219,3 @@ def _slot(template: Document, container: Document, service: str) -> Slot:
         if mount.get("name") in host_volumes:
             host_mounts.append(path)
     return Slot(container["name"], service, tuple(mounts), tuple(host_mounts))
-
-
-def _settings_in(value: object, namespace: str) -> Iterator[Key]:
-    """The ConfigMaps and Secrets that a pod spec, or a part of it, uses."""
-    if isinstance(value, list):
-        for item in value:
-            yield from _settings_in(item, namespace)
-    elif isinstance(value, dict):
-        for name, item in value.items():
-            if name in ("configMap", "configMapRef", "configMapKeyRef") and isinstance(item, dict):
-                yield Key("ConfigMap", namespace, item.get("name", ""))
-            elif name in ("secret", "secretRef", "secretKeyRef") and isinstance(item, dict):
-                yield Key("Secret", namespace, item.get("secretName") or item.get("name", ""))
-            else:
-                yield from _settings_in(item, namespace)

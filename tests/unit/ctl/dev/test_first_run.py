@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import shutil
 import stat
 import sys
@@ -14,6 +15,7 @@ from support.dev_plans import deployed, plan_of, pod, write
 from knarr.ctl.dev import prompts
 from knarr.ctl.dev.first_run.answers import path_of
 from knarr.ctl.dev.first_run.interview import Interview, create_file
+from knarr.ctl.dev.plan.needs import find_needs
 from knarr.ctl.dev.project.application import load_application, load_compose_project
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.examples import ask_to_create, find_example
@@ -40,13 +42,14 @@ def shop(tmp_path, monkeypatch):
 def run(monkeypatch, shop):
     """Run the questions with these lines as the input, which must all be read. None stands for no terminal."""
 
-    def run(lines, asks_again=False, **flags):
+    def run(lines, asks_again=False, check_needs=lambda plan: [], **flags):
         monkeypatch.chdir(shop)
         monkeypatch.setattr(prompts, "has_terminal", lambda: lines is not None)
         monkeypatch.setattr(prompts, "_without_echo", nullcontext)
         monkeypatch.setattr(sys, "stdin", io.StringIO("".join(f"{line}\n" for line in lines or ())))
         interview = Interview(Selection(**flags), None, asks_again)
         interview.complete(is_final=True)
+        interview.ask_for_values(check_needs)
         assert not sys.stdin.read()
         return interview.selection
 
@@ -280,11 +283,31 @@ def test_a_chart_asks_for_its_placeholder_and_its_required_values(run, capsys):
     assert "ctl dev --set image.repository=shop --set db.password=... --set db.user=...\n" in capsys.readouterr().err
 
 
-@pytest.mark.needs("helm")
-def test_a_removed_api_version_in_a_chart_comes_with_the_current_one():
-    old = "{apiVersion: autoscaling/v2beta1, kind: HorizontalPodAutoscaler, metadata: {name: a}}"
-    plan = plan_of(CHART | {"chart/templates/b.yaml": old, "Dockerfile": ""})
-    assert "use apiVersion autoscaling/v1 or autoscaling/v2" in plan["messages"][0]
+def test_missing_values_are_asked_once_and_only_a_password_is_generated(run, capsys, shop):
+    def values(lines):
+        return run(lines, check_needs=lambda plan: find_needs(plan, {})).object_values
+
+    document = json.loads(pod("web", "redis"))
+    references = [{"secretKeyRef": {"name": "db", "key": key}} for key in ("password", "token")]
+    container = document["spec"]["containers"][0]
+    container["env"] = [{"name": "A", "valueFrom": item} for item in references]
+    container["envFrom"] = [{"configMapRef": {"name": "env"}}]
+    write({"k8s/a.yaml": json.dumps(document)})
+    assert values(None) == values(["", "", ""]) == {}
+    answered = values(["", "hunter2", "A=1", "A", "1", ""])
+    password = answered["secret/db"]["password"]
+    assert answered == {"secret/db": {"password": password, "token": "hunter2"}, "configmap/env": {"A": "1"}}
+    assert len(password) == 32 and values([]) == values(None) == answered
+    assert not re.search(f"hunter2|{password}", capsys.readouterr().err)
+
+
+def test_the_answers_of_an_earlier_release_are_used(run, shop):
+    write({"compose.yml": SECRET})
+    run(["hunter2"])
+    stored = json.loads(path_of(shop).read_text())
+    del stored["object_values"]
+    path_of(shop).write_text(json.dumps(stored))
+    assert run(None).variables == {"DB_PASSWORD": "hunter2"}
 
 
 def test_a_service_with_a_port_may_finish_unless_it_is_restarted(shop):

@@ -11,13 +11,13 @@ from knarr.control.client import Client
 from knarr.ctl.client.helm.history import History, Record, record_of
 from knarr.ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, Release, hook_events
 from knarr.ctl.dev.project.charts import require_types
-from knarr.ctl.dev.project.documents import CHART, Key, add_metadata, key_of, template_of
+from knarr.ctl.dev.project.documents import CHART, SETTINGS, Key, add_metadata, key_of, template_of
 from knarr.ctl.dev.targets.pods.helm import decisions, generated, ownership
 from knarr.ctl.dev.targets.pods.helm.decisions import Action
 from knarr.ctl.dev.targets.pods.helm.rendered import objects_of, render
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.replacement import make_way
-from knarr.ctl.dev.targets.pods.templates import SETTINGS, Workload
+from knarr.ctl.dev.targets.pods.templates import Workload
 from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 

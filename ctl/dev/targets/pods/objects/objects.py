@@ -12,16 +12,24 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
-from knarr.control.api.kinds import KNOWN, UnknownKind, by_kind, by_message
+from knarr.control.api.kinds import KNOWN, UnknownKind, by_kind, by_message, by_name
 from knarr.control.api.meta import ApiObject, is_deleting
 from knarr.control.api.pods.images import images_of, workload_kinds
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.documents import Document, Manifest
+from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import Client, errors
 from knarr.ctl.client.helm.history import is_revision
 from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
-from knarr.ctl.dev.project.documents import PROJECT, Key, add_metadata, key_of
+from knarr.ctl.dev.project.documents import (
+    PROJECT,
+    SUPPLIED,
+    Key,
+    add_metadata,
+    key_of,
+    settings_in,
+)
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin
 from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_choice
 from knarr.ctl.dev.targets.pods.objects import claims
@@ -316,9 +324,23 @@ class Objects:
             report_progress(f"{key} kept: 'ctl dev' does not manage it")
         elif is_kept(obj) and not with_claims:
             report_progress(f"{key} kept: 'ctl dev --down --volumes' deletes it with its data")
+        elif SUPPLIED in obj.metadata.annotations and (user := await self._find_other_user(key)):
+            report_progress(f"{key} kept: {user} uses it too")
         else:
             await self.delete(obj)
             report_progress(f"{key} deleted")
+
+    async def _find_other_user(self, key: Key) -> Key | None:
+        """A workload of another owner that uses a Secret or ConfigMap."""
+        for kind in ("Deployment", "StatefulSet", "DaemonSet", "CronJob", "Job", "Pod"):
+            page = await self.client.list(by_name(kind).message, key.namespace)
+            for obj in page.items:
+                # Of what controllers create, only pods are sure to have the project's label.
+                if self.owns(obj) or (obj.metadata.ownerReferences and not isinstance(obj, Pod)):
+                    continue
+                if any(used == key for used, _, _ in settings_in(to_json(obj), key.namespace)):
+                    return key_of_object(obj)
+        return None
 
     async def delete(self, obj: ApiObject) -> None:
         """Delete an object. The caller has checked that the project may do so."""

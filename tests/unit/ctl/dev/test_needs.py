@@ -1,0 +1,235 @@
+"""What the objects of a project need, what ``ctl dev`` supplies, and when it deletes that."""
+
+import json
+from pathlib import Path
+
+import pytest
+from support.dev_plans import plan_of, pod, write
+from support.memory_cluster import MemoryCluster
+
+from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
+from knarr.ctl.dev.plan.needs import describe
+from knarr.ctl.dev.plan.placement import PODS, Placement
+from knarr.ctl.dev.plan.plan import Request, make_plan
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.supplies import check_needs, supply
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s.core_v1_pb2 import Secret
+from knarr.protos.k8s.networking_v1_pb2 import IngressClass
+
+CHART = {"chart/Chart.yaml": "{apiVersion: v2, name: shop, version: 1.0.0}"}
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def manifest(kind, name, version="v1", metadata=(), **fields):
+    return {"apiVersion": version, "kind": kind, "metadata": {"name": name, **dict(metadata)}, **fields}
+
+
+def web(container=(), metadata=(), **spec):
+    containers = [{"name": "c", "image": "redis", **dict(container)}]
+    return manifest("Pod", "web", metadata=metadata, spec={"containers": containers, **spec})
+
+
+def reading(*keys, metadata=(), **options):
+    references = [{"secretKeyRef": {"name": "db", "key": key, **options}} for key in keys]
+    return web({"env": [{"name": "A", "valueFrom": item} for item in references]}, metadata)
+
+
+def mounting(**source):
+    return web(volumes=[{"name": "data", **source}])
+
+
+def ingress(metadata=(), **spec):
+    return manifest("Ingress", "web", "networking.k8s.io/v1", metadata, spec=spec)
+
+
+def claim(storage_class):
+    return manifest("PersistentVolumeClaim", "data", spec={"storageClassName": storage_class})
+
+
+def job(script):
+    spec = web({"args": [script]})["spec"]
+    return manifest("Job", "setup", "batch/v1", spec={"template": {"spec": spec}})
+
+
+def text_of(*documents):
+    return "\n---\n".join(map(json.dumps, documents))
+
+
+def missing(*documents):
+    return {item["name"]: item["message"] for item in plan_of({"k8s/a.yaml": text_of(*documents)})["missing"]}
+
+
+STATEFUL = {"template": {"spec": mounting(persistentVolumeClaim={"claimName": "other"})["spec"]}}
+STATEFUL_SET = manifest("StatefulSet", "db", "apps/v1", spec=STATEFUL | {"volumeClaimTemplates": [claim("gp2")]})
+
+
+@pytest.mark.parametrize(
+    ("documents", "name", "remedy"),
+    [
+        ([web(metadata={"namespace": "shop"})], "shop", "creates it"),
+        ([ingress(ingressClassName="nginx")], "nginx", "built-in ingress controller"),
+        ([ingress({"annotations": {"kubernetes.io/ingress.class": "alb"}})], "alb", "built-in"),
+        ([claim("gp2")], "gp2", "node's disk"),
+        ([STATEFUL_SET], "gp2", "node's disk"),
+        ([reading("a", "b")], "db", "ctl create secret generic db --from-literal=a=VALUE --from-literal=b=VALUE"),
+        ([reading("a", "b"), manifest("Secret", "db", stringData={"a": "1"})], "db", "has no key b,"),
+        ([reading("a"), job("migrate --host db")], "db", "in a terminal"),
+        ([web({"envFrom": [{"configMapRef": {"name": "env"}}]})], "env", "configmap env --from-env-file=FILE"),
+        ([mounting(secret={"secretName": "tls"})], "tls", "Run: ctl create secret generic tls --from-file=FILE"),
+        ([web(serviceAccountName="robot")], "robot", "ctl create serviceaccount robot"),
+        ([mounting(persistentVolumeClaim={"claimName": "data"})], "data", "Add a manifest"),
+        ([mounting(hostPath={"path": "/no/such/data"})], "/no/such/data", "ctl up --node-files"),
+        ([manifest("Note", "a", "shop.test/v1")], "Note of shop.test/v1", "CustomResourceDefinition"),
+    ],
+)
+def test_each_need_is_listed_with_its_remedy(documents, name, remedy):
+    needs = missing(*documents)
+    assert list(needs) == [name]
+    assert remedy in needs[name]
+
+
+@pytest.mark.parametrize(
+    "documents",
+    [
+        [web(metadata={"namespace": "shop"}), manifest("Namespace", "shop")],
+        [ingress(), claim("standard"), web(serviceAccountName="default")],
+        [claim("manual"), manifest("PersistentVolume", "a", spec={"storageClassName": "manual"})],
+        [reading("a", optional=True)],
+        [reading("a"), manifest("Secret", "db", data={"a": ""})],
+        [reading("a"), job("kubectl create secret generic db")],
+        [mounting(hostPath={"path": "/dev"})],
+    ],
+)
+def test_what_exists_or_is_optional_is_no_need(documents):
+    assert not missing(*documents)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "spec", "is_needed"),
+    [
+        ("SealedSecret", "db", {}, False),
+        ("Certificate", "a", {"secretName": "db"}, False),
+        ("Certificate", "a", {"secretName": "other"}, True),
+        ("ServiceMonitor", "db", {}, True),
+    ],
+)
+def test_an_operator_may_create_a_secret(kind, name, spec, is_needed):
+    assert ("db" in missing(reading("a"), manifest(kind, name, "shop.test/v1", spec=spec))) == is_needed
+
+
+@pytest.mark.needs("helm")
+@pytest.mark.parametrize("files", [["k8s/a.yaml"], ["chart/templates/a.yaml"]])
+@pytest.mark.parametrize("selected", ["plain", "skaffold.yaml"])
+def test_the_needs_are_the_same_in_each_format(files, selected):
+    project = CHART | dict.fromkeys(files, text_of(reading("a")))
+    if selected == "skaffold.yaml":
+        helm = {"helm": {"releases": [{"name": "shop", "chartPath": "chart"}]}}
+        manifests = {"rawYaml": files} if files == ["k8s/a.yaml"] else helm
+        project[selected] = json.dumps({"apiVersion": "skaffold/v4beta6", "kind": "Config", "manifests": manifests})
+    assert [(item["name"], item["keys"]) for item in plan_of(project)["missing"]] == [("db", ["a"])]
+
+
+@pytest.mark.needs("helm")
+def test_a_removed_api_comes_with_the_current_version_and_the_value_that_avoids_it():
+    old = "apiVersion: autoscaling/v2beta1\nkind: HorizontalPodAutoscaler\nmetadata: {name: a}"
+    files = {"chart/templates/a.yaml": f"{{{{- if .Values.scaling.enabled }}}}\n{old}\n{{{{- end }}}}"}
+    files |= {"chart/templates/b.yaml": pod("web"), "chart/values.yaml": "scaling: {enabled: true}"}
+    [need] = plan_of(CHART | files)["missing"]
+    assert "use apiVersion autoscaling/v1 or autoscaling/v2" in need["message"]
+    assert "--set scaling.enabled=false" in need["message"]
+    assert not plan_of({}, settings=["scaling.enabled=false"])["missing"]
+
+
+@pytest.mark.needs("helm")
+def test_a_workload_of_a_removed_api_is_not_mistaken_for_a_missing_image():
+    old = manifest("Deployment", "web", "extensions/v1beta1", spec={"template": json.loads(pod("web"))})
+    [need] = plan_of(CHART | {"chart/templates/a.yaml": text_of(old), "Dockerfile": ""})["missing"]
+    assert "use apiVersion apps/v1" in need["message"]
+
+
+@pytest.mark.needs("helm")
+@pytest.mark.parametrize("directory", ["k8s", "chart/templates"])
+@pytest.mark.parametrize("image", ['""', "null"])
+def test_each_empty_image_gets_its_own_build(directory, image):
+    files = {f"{directory}/{name}.yaml": pod(name, "X").replace('"X"', image) for name in ("api", "web")}
+    plan = plan_of(CHART | files | {"api/Dockerfile": "", "web/Dockerfile": ""})
+    assert [item["images"] for item in plan["deploy"]] == [["api:dev"], ["web:dev"]]
+
+
+@pytest.mark.needs("helm")
+def test_an_empty_image_without_a_build_names_its_value():
+    template = pod("shop", "X").replace('"X"', "{{ .Values.image | quote }}")
+    with pytest.raises(CtlError, match="--set image=NAME"):
+        plan_of(CHART | {"chart/templates/a.yaml": template, "chart/values.yaml": "image: ''"})
+
+
+async def supply_for(cluster, documents, values, project="shop"):
+    """Supply the needs of some documents, and return the messages for the rest."""
+    write({"k8s/a.yaml": text_of(*documents)})
+    plan = make_plan(Request(Selection(), Path.cwd(), Placement(PODS), Release(NO_CLUSTER, "default")), set())
+    objects = Objects(cluster, project)
+    await supply(objects, await check_needs(objects, False, plan), values)
+    return [describe(need) for need in await check_needs(objects, False, plan)]
+
+
+async def secret_of(cluster):
+    return dict((await cluster.get(Secret, "db", "default")).data)
+
+
+async def test_classes_and_namespaces_are_created_and_never_deleted():
+    cluster = MemoryCluster()
+    assert not await supply_for(cluster, [ingress({"namespace": "a"}, ingressClassName="nginx"), claim("gp2")], {})
+    created = await cluster.get(IngressClass, "nginx")
+    assert created.spec.controller == "knarr.dev/ingress" and not created.metadata.annotations
+    await Objects(cluster, "shop").delete_all(with_claims=True)
+    assert cluster.names() == {"a", "default", "nginx", "gp2"}
+
+
+async def test_the_class_of_another_controller_stays():
+    cluster = MemoryCluster(manifest("IngressClass", "nginx", "networking.k8s.io/v1", spec={"controller": "a.test/b"}))
+    await supply_for(cluster, [ingress(ingressClassName="nginx")], {})
+    assert (await cluster.get(IngressClass, "nginx")).spec.controller == "a.test/b"
+
+
+async def test_a_supplied_secret_gets_new_keys_but_no_new_values():
+    cluster = MemoryCluster()
+    assert await supply_for(cluster, [reading("a", "b")], {"secret/db": {"a": "1"}})
+    assert "db" not in cluster.names()
+    assert not await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    assert not await supply_for(cluster, [reading("a", "b")], {"secret/db": {"a": "new", "b": "2"}})
+    assert await secret_of(cluster) == {"a": b"1", "b": b"2"}
+    assert await supply_for(cluster, [reading("c")], {"secret/db": {"c": "3"}}, project="other")
+    assert await secret_of(cluster) == {"a": b"1", "b": b"2"}
+
+
+@pytest.mark.parametrize("labels", [{}, {PROJECT: "shop"}])
+async def test_a_secret_of_the_user_is_not_changed(labels):
+    cluster = MemoryCluster(manifest("Secret", "db", metadata={"namespace": "default", "labels": labels}))
+    [message] = await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    assert "ctl edit secret/db" in message and not await secret_of(cluster)
+
+
+@pytest.mark.parametrize(
+    ("with_claims", "user", "stays"),
+    [
+        (False, None, True),
+        (True, None, False),
+        (True, {"labels": {PROJECT: "shop"}, "ownerReferences": [{"kind": "ReplicaSet", "name": "a"}]}, False),
+        (True, {"labels": {PROJECT: "other"}, "ownerReferences": [{"kind": "ReplicaSet", "name": "a"}]}, True),
+        (True, {}, True),
+        (True, {"namespace": "other"}, False),
+    ],
+)
+async def test_a_supplied_secret_stays_with_the_data_and_with_other_users(with_claims, user, stays):
+    users = [] if user is None else [reading("a", metadata={"namespace": "default"} | user)]
+    cluster = MemoryCluster(*users)
+    await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    await Objects(cluster, "shop").delete_all(with_claims)
+    assert ("db" in cluster.names()) == stays
