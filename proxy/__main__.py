@@ -18,6 +18,14 @@ from knarr.proxy.serve import DRAIN_S, ClusterDNS, serve
 from knarr.rpc.serving import TLS, add_flags, configure_logging, require_root, run
 
 
+def borrowed_port(text: str) -> tuple[int, int]:
+    """Parse ``PORT=TARGET``. Raises ValueError."""
+    port, target = map(int, text.split("="))
+    if not (0 < port < 65536 and 0 < target < 65536):
+        raise ValueError(text)
+    return port, target
+
+
 def published_port(text: str) -> tuple[str, PublishedPort]:
     """The value of ``--publish``. Raises ValueError."""
     node, _, port = text.partition("=")
@@ -120,6 +128,14 @@ def parser() -> argparse.ArgumentParser:
         help="with --local-ca: serve the HTTPS names of 'ctl dev' on this port of 127.0.0.1, if it is free; repeatable",
     )
     p.add_argument(
+        "--borrow-port",
+        metavar="PORT=TARGET",
+        type=borrowed_port,
+        action="append",
+        default=[],
+        help="redirect this TCP port of 127.0.0.1 to the port TARGET, while nothing else needs it; repeatable",
+    )
+    p.add_argument(
         "--node-networks",
         action="store_true",
         help="every node has its own network: serve node ports there, and not on the addresses of this host",
@@ -218,6 +234,7 @@ def main() -> None:
             local_ca=options.local_ca,
             dev_ports=options.dev_port,
             node_networks=node_networks,
+            borrowed_ports=dict(options.borrow_port),
             forwarded_ports=options.forwarded_ports_file,
             more_servers=options.apiservers_file,
             kernel_path=options.kernel_path,

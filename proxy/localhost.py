@@ -10,6 +10,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 from knarr.control.api import meta
+from knarr.linux.port_holder import is_free
 from knarr.linux.redirects import Endpoint
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.proxy.ingress.plan import INGRESS_SERVICE
@@ -17,7 +18,6 @@ from knarr.proxy.planning.balancer import Backend
 from knarr.proxy.planning.services import Listener, plan_listeners
 from knarr.proxy.userspace.dataplane import DataPlane
 from knarr.proxy.userspace.redirects import PROTOCOLS
-from knarr.proxy.userspace.sockets import is_free
 
 LOCALHOST = "127.0.0.1"
 OWNER = "localhost"

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -76,6 +76,7 @@ async def serve(
     local_ca: Path | None = None,
     dev_ports: Sequence[int] = (),
     node_networks: NodeNetworks | None = None,
+    borrowed_ports: Mapping[int, int] | None = None,
 ) -> None:
     """Run the node's proxy until canceled; then stop accepting, drain, and remove the routes.
 
@@ -100,6 +101,7 @@ async def serve(
         local_ca: the directory of the CA for ``.localhost`` and ``.test`` names. It is created when it is needed.
         dev_ports: the ports of 127.0.0.1 for the HTTPS names of ``ctl dev``, where they are free. Needs ``local_ca``.
         node_networks: the published ports, if every node has its own network.
+        borrowed_ports: ports of 127.0.0.1, each with the port to which it leads while nothing else needs it.
     Raises:
         RouteError, AddressInUse, manifests.ManifestError: it cannot start; nothing is left behind.
     """
@@ -131,6 +133,7 @@ async def serve(
                     source = _watch_apiserver(
                         client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports,
                         OfflineAddress(routes), forwarded_ports, localhost, local_ca, dev_ports, node_networks,
+                        borrowed_ports,
                     )  # fmt: skip
                 try:
                     async with asyncio.TaskGroup() as tasks:
@@ -169,6 +172,7 @@ async def _watch_apiserver(
     local_ca: Path | None,
     dev_ports: Sequence[int],
     node_networks: NodeNetworks | None,
+    borrowed_ports: Mapping[int, int] | None,
 ) -> None:
     async with client, asyncio.TaskGroup() as tasks:
         enforcer = Enforcer(client, networks)
@@ -187,6 +191,7 @@ async def _watch_apiserver(
             local_ca=local_ca,
             dev_ports=dev_ports,
             node_networks=node_networks,
+            borrowed_ports=borrowed_ports,
         )
         addresses.on_silent = watch.avoid
         firewall.others[enforcer.table] = watch.renew_policies

@@ -6,7 +6,7 @@ available, the last known state stays in force. The informers reconnect by thems
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_network
@@ -24,6 +24,7 @@ from knarr.control.client import Client, Informer
 from knarr.control.client.events import EventRecorder
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
+from knarr.linux.redirects import Endpoint
 from knarr.network.ranges import Ranges
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
@@ -38,7 +39,7 @@ from knarr.proxy.ingress.addresses import Addresses
 from knarr.proxy.ingress.dev_names import DevNames, ports_left_by
 from knarr.proxy.ingress.plan import INGRESS_SERVICE, is_http_service
 from knarr.proxy.ingress.watch import IngressWatch
-from knarr.proxy.localhost import LocalhostPorts
+from knarr.proxy.localhost import LOCALHOST, LocalhostPorts
 from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners, plan_node_ports
 from knarr.proxy.planning.node_networks import OWNER as PUBLISHED
 from knarr.proxy.planning.node_networks import NodeNetworks
@@ -58,6 +59,7 @@ from knarr.proxy.portability import PortabilityEvents
 from knarr.proxy.userspace.conflicts import Conflicts
 from knarr.proxy.userspace.dataplane import DataPlane
 from knarr.proxy.userspace.health_ports import HealthPorts
+from knarr.proxy.userspace.redirects import PROTOCOLS
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ObjectT
@@ -77,7 +79,7 @@ class ServiceWatch:
     ``dns`` is the address of the cluster DNS if this node serves it. Once its service has a selector and ready pods,
     they take over. ``addresses`` are the service addresses on the hosts' LAN. ``zone`` is the cluster domain. With
     ``host_ports``, ingresses are also served at the host's own addresses. With ``localhost``, load balancers are also
-    served on 127.0.0.1. ``local_ca``, ``dev_ports`` and ``node_networks`` are those of ``serve``.
+    served on 127.0.0.1. ``local_ca``, ``dev_ports``, ``node_networks`` and ``borrowed_ports`` are those of ``serve``.
     """
 
     def __init__(
@@ -96,7 +98,9 @@ class ServiceWatch:
         local_ca: Path | None = None,
         dev_ports: Sequence[int] = (),
         node_networks: NodeNetworks | None = None,
+        borrowed_ports: Mapping[int, int] | None = None,
     ) -> None:
+        self._borrowed_ports = borrowed_ports or {}
         self._dev_ports = dev_ports
         self._zone, self._has_host_ports = zone, host_ports
         self.silent: Collection[str] = ()
@@ -220,12 +224,19 @@ class ServiceWatch:
 
     def _dev_names(self) -> DevNames:
         services = self._services.by_index("named", "")
-        ports = self._dev_ports
-        if services and (self._localhost is not None or host_access.is_forwarded()):
-            ports = ports_left_by(self._services.by_index("type", "LoadBalancer"), ports)
+        ports = self._left_by_load_balancers(self._dev_ports) if services else self._dev_ports
         return DevNames(services, ports, self._dns)
 
+    def _left_by_load_balancers(self, ports: Sequence[int]) -> Sequence[int]:
+        """The ``ports`` of 127.0.0.1 on which no load balancer is published."""
+        left = ports_left_by(self._services.by_index("type", "LoadBalancer"), ports)
+        is_contested = len(left) < len(ports)
+        return left if is_contested and (self._localhost is not None or host_access.is_forwarded()) else ports
+
     def _keep_localhost(self) -> None:
+        ports = self._left_by_load_balancers(list(self._borrowed_ports))
+        targets = {Endpoint(PROTOCOLS["TCP"], LOCALHOST, port): self._borrowed_ports[port] for port in ports}
+        self._plane.redirects.borrow_for_others(targets)
         if self._localhost is not None:
             self._localhost.keep(self._services.list())
 

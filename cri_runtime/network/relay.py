@@ -8,8 +8,9 @@ import logging
 import os
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
@@ -66,6 +67,34 @@ RouteFunc = Callable[[Endpoint, Endpoint], Hop]
 """Gets the client and the address that it has reached. Raises OSError to refuse the client."""
 
 
+async def relay_connection(near: socket.socket, connect: Callable[[], Awaitable[socket.socket]]) -> None:
+    """Copy between a client and the server that ``connect`` reaches, until both have closed.
+
+    An OSError on one side becomes a reset on the other.
+    """
+    with ExitStack() as closing:
+        sockets = [closing.enter_context(near)]
+        try:
+            sockets.append(remote := closing.enter_context(await connect()))
+            for sock in sockets:
+                sock.setblocking(False)
+                sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            async with asyncio.TaskGroup() as both:
+                both.create_task(_copy(near, remote))
+                both.create_task(_copy(remote, near))
+        except* OSError:
+            for sock in sockets:
+                sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+async def _copy(source: socket.socket, target: socket.socket) -> None:
+    loop = asyncio.get_running_loop()
+    while data := await loop.sock_recv(source, BUFFER_BYTES):
+        await loop.sock_sendall(target, data)
+    target.shutdown(socket.SHUT_WR)
+
+
 class Relay:
     """A listening socket. Its connections stay open after :meth:`close`."""
 
@@ -112,30 +141,14 @@ class Relay:
             self._loop.remove_reader(self._socket)
             self._timer = self._loop.call_later(PAUSE_S, self._loop.add_reader, self._socket, self._accept)
             return
-        task = self._loop.create_task(self._relay_connection(near, client[:2]), name="connection")
+        connect = partial(self._connect, client[:2], near)
+        task = self._loop.create_task(relay_connection(near, connect), name="connection")
         _connections.add(task)
         task.add_done_callback(_connections.discard)
 
-    async def _relay_connection(self, near: socket.socket, client: Endpoint) -> None:
-        """Copy in both directions until both are closed. An error on one side becomes a reset on the other."""
-        with ExitStack() as closing:
-            sockets = [closing.enter_context(near)]
-            try:
-                hop = self._choose(client, near.getsockname()[:2])
-                sockets.append(remote := closing.enter_context(await self._connect(hop, near)))
-                for sock in sockets:
-                    sock.setblocking(False)
-                    sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                async with asyncio.TaskGroup() as both:
-                    both.create_task(self._copy(near, remote))
-                    both.create_task(self._copy(remote, near))
-            except* OSError:
-                for sock in sockets:
-                    sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-
-    async def _connect(self, hop: Hop, near: socket.socket) -> socket.socket:
+    async def _connect(self, client: Endpoint, near: socket.socket) -> socket.socket:
         """Connect to the server for the client on ``near``. Raises OSError."""
+        hop = self._choose(client, near.getsockname()[:2])
         while True:
             try:
                 with ExitStack() as on_error:
@@ -150,11 +163,6 @@ class Relay:
                 # Without data this raises too: a silent client may be a probe, which must not take the port for open.
                 if not near.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT):
                     raise
-
-    async def _copy(self, source: socket.socket, target: socket.socket) -> None:
-        while data := await self._loop.sock_recv(source, BUFFER_BYTES):
-            await self._loop.sock_sendall(target, data)
-        target.shutdown(socket.SHUT_WR)
 
     def _forward_datagram(self) -> None:
         """Send a client's datagram to its server. A datagram that cannot be sent is lost, as in any network."""

@@ -47,6 +47,13 @@ def _add_options(parser: argparse.ArgumentParser) -> None:
     add("--tls-private-key-file", type=Path, metavar="FILE", help="private key of the certificate")
     add("--users", type=Path, metavar="FILE", help="users who may log in, in htpasswd -B format; default: no login")
     add("--pushes", choices=PUSHES, default="everybody", help="who may push; root means root on this host")
+    add(
+        "--borrowed-port",
+        type=int,
+        default=0,
+        metavar="PORT",
+        help="a port of 127.0.0.1 that is redirected here; once a program binds it, its clients are relayed to that",
+    )
     add("--mirror", default="", metavar="URL", help="act as a cache of this registry")
     add(
         "--registries",
@@ -75,6 +82,8 @@ def _options(flags: argparse.Namespace) -> Options:
     """Convert the flags to options. Raises OSError for inconsistent flags, and RegistriesFileError."""
     if (flags.tls_cert_file is None) != (flags.tls_private_key_file is None):
         raise OSError("--tls-cert-file and --tls-private-key-file must be used together")
+    if flags.borrowed_port and flags.tls_cert_file:
+        raise OSError("--borrowed-port cannot be used with --tls-cert-file")
     if flags.mirror and not flags.mirror.startswith(("http://", "https://")):
         raise OSError(f"--mirror {flags.mirror}: the URL must begin with http:// or https://")
     return Options(
@@ -85,6 +94,7 @@ def _options(flags: argparse.Namespace) -> Options:
         load_registries(flags.registries),
         Policy(flags.gc_interval, flags.gc_grace, flags.gc_untagged),
         flags.pushes,
+        flags.borrowed_port,
     )
 
 

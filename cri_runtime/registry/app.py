@@ -19,7 +19,7 @@ from knarr.cri_runtime.registry.mirror import Mirror
 from knarr.cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from knarr.cri_runtime.registry.uploads import Upload, Uploads
 from knarr.cri_runtime.registry.users import Users
-from knarr.linux.socket_owner import owner_of
+from knarr.linux.socket_owner import original_destination, owner_of
 
 log = logging.getLogger(__name__)
 
@@ -96,8 +96,9 @@ class Registry:
         if request.method in ("GET", "HEAD") or self._pushes == "everybody":
             return await handler(request)
         if self._pushes == "root" and request.transport is not None:
-            ends = [request.transport.get_extra_info(name) for name in ("peername", "sockname")]
-            if await asyncio.to_thread(owner_of, *ends) == 0:
+            client = request.transport.get_extra_info("peername")
+            server = original_destination(request.transport.get_extra_info("socket"))  # as the client's socket has it
+            if await asyncio.to_thread(owner_of, client, server) == 0:
                 return await handler(request)
         who = "only root on its host" if self._pushes == "root" else "nobody"
         message = f"{who} may change this registry: configure that with 'ctl up --registry-pushes' or its --pushes flag"

@@ -7,7 +7,9 @@ import ssl
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
+from typing import cast
 
 from aiohttp import web
 
@@ -15,6 +17,7 @@ from knarr.concurrency.tasks import in_thread, start_task
 from knarr.cri_runtime.images.client.hosts import Endpoint, Registries
 from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.registry.app import Registry
+from knarr.cri_runtime.registry.borrowed_port import BorrowedPort, Dispatcher
 from knarr.cri_runtime.registry.garbage_collection import Collector, Policy
 from knarr.cri_runtime.registry.mirror import Mirror
 from knarr.cri_runtime.registry.repositories import Repositories
@@ -23,6 +26,8 @@ from knarr.processes.process import DRAIN_S
 from knarr.rpc.tls import TLS
 
 log = logging.getLogger(__name__)
+
+BACKLOG = 128
 
 
 class ListenError(OSError):
@@ -49,6 +54,8 @@ class Options:
     collect: Policy = field(default_factory=Policy)
     pushes: str = "everybody"
     """See ``app.PUSHES``."""
+    borrowed_port: int = 0
+    """A port of 127.0.0.1 that the kernel redirects to the registry while it is free (:mod:`.borrowed_port`)."""
 
 
 def split_address(listen: str) -> tuple[str, int]:
@@ -85,17 +92,23 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
             session = await stack.enter_async_context(Session())
             mirror = Mirror(repositories, session, upstream(options), tasks)
         app = Registry(repositories, users, mirror, options.pushes).app()
+        borrowed = BorrowedPort(options.borrowed_port, tasks)
+        if options.borrowed_port:
+            app.on_response_prepare.append(borrowed.close_after)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=DRAIN_S)
         await runner.setup()
         stack.push_async_callback(runner.cleanup)
+        handler = cast(web.Server, runner.server)
+        protocol = partial(Dispatcher, borrowed, handler) if options.borrowed_port else handler
         try:
-            await web.TCPSite(runner, host, port, ssl_context=tls).start()
+            server = await asyncio.get_running_loop().create_server(protocol, host, port, ssl=tls, backlog=BACKLOG)
         except OSError as err:
             raise ListenError(
                 f"cannot listen on {listen}: {err.strerror or err}; stop the process using it, or choose another"
             ) from err
+        stack.callback(server.close)
         start_task(tasks, collector.run(), name="collector")
-        bound_port = runner.addresses[0][1]
+        bound_port = server.sockets[0].getsockname()[1]
         yield f"[{host}]:{bound_port}" if ":" in host else f"{host}:{bound_port}", collector
 
 

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial, wraps
 from ipaddress import IPv4Address
 from pathlib import Path
+from socket import IPPROTO_TCP
 from typing import TYPE_CHECKING, Any
 
 from knarr.concurrency.tasks import expected_errors
@@ -38,6 +39,7 @@ from knarr.ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, converge,
 from knarr.ctl.local.host.firewall import firewall_warnings
 from knarr.ctl.local.host.node_marks import mark_nodes
 from knarr.ctl.local.host.node_readiness import wait_for_node
+from knarr.ctl.local.host.port_forwarder.start import is_forwarded
 from knarr.ctl.local.host.ports import check_available, check_network
 from knarr.ctl.local.host.processes import find
 from knarr.ctl.local.host.proxy_settings import changed_proxy_warning
@@ -62,6 +64,7 @@ from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings import flags, write_settings
 from knarr.ctl.local.upstream import choice
 from knarr.ctl.local.upstream.feature_gates import gate_warnings
+from knarr.linux.port_holder import is_free
 from knarr.linux.privileges import NO_CONTAINERS
 from knarr.raftstore.errors import EtcdError
 from knarr.storage.files import replace_file
@@ -381,6 +384,8 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
                 await members.announce(cluster)
             if settings.has_registry:
                 await _publish_registry(client, cluster, report)
+        if settings.borrowed_port and layout.rootless.exists():
+            await asyncio.to_thread(_wait_for_borrowed_port, cluster)
         if settings.control_plane.is_upstream_here:
             from knarr.ctl.local.upstream import bootstrap
 
@@ -420,6 +425,13 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
         await converge(layout, first, report, start_remaining, supervisor_client.launch_when_ready)
     else:
         await start_remaining(())
+
+
+def _wait_for_borrowed_port(cluster: LocalCluster) -> None:
+    """Wait until the forwarder has opened the registry's borrowed port, which a script may use next."""
+    port = cluster.settings.borrowed_port
+    if is_free(IPPROTO_TCP, "127.0.0.1", port):  # otherwise it is another program's, and stays closed
+        is_forwarded(cluster.layout.logs, f"127.0.0.1:{port}")
 
 
 async def _publish_registry(client: "Client", cluster: LocalCluster, report: Reporter) -> None:

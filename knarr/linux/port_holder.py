@@ -7,6 +7,7 @@ from ipaddress import ip_address
 from typing import NamedTuple
 
 from knarr.linux import procfs
+from knarr.linux.constants import IP_FREEBIND
 
 TABLES = {socket.IPPROTO_TCP: ("tcp", "0A"), socket.IPPROTO_UDP: ("udp", "07")}
 """The name of each protocol's table, and the state of a server's socket in it."""
@@ -15,6 +16,7 @@ WILDCARDS = ("0.0.0.0", "::")
 STOP = "stop it"
 MOVE_CLUSTER = "move the cluster's ports with 'ctl down; ctl up --port-offset N'"
 CHANGE_SERVICE = "change the port of the Service that 'ctl get services -A' shows"
+FREE_IN_CLUSTER = "free the port in that cluster ('ctl down; ctl up --registry-port 0' if its registry has it)"
 COMPONENTS = {
     "knarr.cri_runtime.registry": ("the cluster's registry", MOVE_CLUSTER),
     "knarr.raftstore": ("the cluster's store", MOVE_CLUSTER),
@@ -26,7 +28,7 @@ COMPONENTS = {
     "knarr.proxy": ("the cluster's service proxy", MOVE_CLUSTER),
     "knarr.proxy.worker": ("the service proxy of a cluster", CHANGE_SERVICE),
     "knarr.proxy.ingress.server": ("the HTTP server of a cluster", CHANGE_SERVICE),
-    "knarr.ctl.outside": ("the port forwarder of a rootless cluster", "free the port in that cluster"),
+    "knarr.ctl.outside": ("the port forwarder of a rootless cluster", FREE_IN_CLUSTER),
 }
 """knarr's own processes, by the arguments of ``python -m``: a name for each, and how to free its port."""
 
@@ -61,6 +63,19 @@ def read_servers(protocol: int, process: int | str) -> list[Server]:
     with suppress(FileNotFoundError):  # IPv6 may be off
         rows += procfs.sockets(process, f"{table}6", state)
     return [Server(_format_address(address), port, inode) for address, port, inode in rows]
+
+
+def is_free(protocol: int, address: str, port: int) -> bool:
+    """Whether a server could bind this IPv4 address and port now. Raises OSError if there are no descriptors left."""
+    is_tcp = protocol == socket.IPPROTO_TCP
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_tcp)  # ignore connections in TIME_WAIT
+        probe.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+        try:
+            probe.bind((address, port))
+        except OSError:
+            return False
+    return True
 
 
 def _format_address(packed: bytes) -> str:

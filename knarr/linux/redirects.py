@@ -11,7 +11,7 @@ the same address, and the kernel translates the port (``proxy/userspace/redirect
             fib daddr type local dnat ip to ip daddr . meta l4proto . th dport map @services
             fib daddr type local ip daddr @exclusive meta l4proto { tcp, udp } dnat ip to ip daddr : 0 }
         chain host_prerouting, host_output { type nat priority dstnat + 4
-            fib daddr type local dnat ip to ip daddr . meta l4proto . th dport map @host }
+            fib daddr type local ip saddr != BYPASS dnat ip to ip daddr . meta l4proto . th dport map @host }
         chain input { type filter hook input priority filter
             ct state invalid ip daddr @exclusive drop }
     }
@@ -19,6 +19,7 @@ the same address, and the kernel translates the port (``proxy/userspace/redirect
 - No socket can have port 0, so the kernel refuses a connection that is redirected there.
 - Services come after the kernel path (``proxy/kernel/rules.py``), but before published ports, which match every local
   address. The host's own addresses come after published ports.
+- A server on a borrowed port reaches the program that has just bound it from ``socket_owner.BYPASS_ADDRESS``.
 - An invalid packet, such as a late segment, is not translated. It would cause a reset of its connection.
 """
 
@@ -32,6 +33,7 @@ from typing import NamedTuple
 from knarr.linux import nft
 from knarr.linux.firewall.ruleset import tables
 from knarr.linux.netlink import Netlink, NetlinkError, Request
+from knarr.linux.socket_owner import BYPASS_ADDRESS
 
 PREFIX = "knarr_redirects_"
 SERVICES, HOST, EXCLUSIVE = "services", "host", "exclusive"
@@ -76,8 +78,10 @@ def _chains() -> Iterator[tuple[str, str, int, int, list[list[bytes]]]]:
     is_exclusive = nft.match_address("destination", EXCLUSIVE, NUMBERS[EXCLUSIVE])  # leaves the address in R0
     destination = [nft.load_ipv4("destination", nft.R0), nft.load_protocol(nft.R1), nft.load_port(nft.R2)]
     translate = nft.dnat(nft.R0, nft.R1)
+    is_no_bypass = nft.match_network("source", nft.ipv4(BYPASS_ADDRESS), nft.ipv4("255.255.255.255"), equal=False)
     for name, priority in PRIORITIES.items():
-        rules = [[*is_local, *destination, nft.lookup(name, NUMBERS[name], nft.R0, nft.R0), translate]]
+        matches = [*is_local, *is_no_bypass] if name == HOST else is_local
+        rules = [[*matches, *destination, nft.lookup(name, NUMBERS[name], nft.R0, nft.R0), translate]]
         if name == SERVICES:
             for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
                 refuse = [nft.load(nft.port(REFUSE), nft.R1), translate]

@@ -3,16 +3,31 @@
 import socket
 import struct
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
+
+from knarr.linux.constants import SO_ORIGINAL_DST, SOL_IP
 
 TABLE = Path("/proc/self/net/tcp")
 OTHER_USER_ADDRESS = "127.255.255.254"
 """The source address of other local users who connect to a rootless cluster. Its table lacks their sockets."""
+BYPASS_ADDRESS = "127.255.255.253"
+"""The source address of a connection that is relayed, for an unknown user, to the program that has bound a borrowed
+port. The redirects of the host's ports do not apply to it."""
+
+
+def original_destination(connection: socket.socket) -> tuple[str, int]:
+    """Return the address to which the client of an accepted connection has connected, before any redirect."""
+    with suppress(OSError):  # the kernel does not track the connection, or it does not use IPv4
+        address = connection.getsockopt(SOL_IP, SO_ORIGINAL_DST, 16)
+        return socket.inet_ntoa(address[4:8]), int.from_bytes(address[2:4])
+    host, port = connection.getsockname()[:2]
+    return host, port
 
 
 def owner_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """Return the client's user ID. None if the client is not on this host, or does not use IPv4."""
-    if ":" in client[0] or client[0] == OTHER_USER_ADDRESS:
+    if ":" in client[0] or client[0] in (OTHER_USER_ADDRESS, BYPASS_ADDRESS):
         return None
     with TABLE.open() as lines:
         return find_owner(lines, client, server)

@@ -8,6 +8,9 @@
 | claimed | ``claim`` | are redirected to a port of ``OWN_PORTS`` at the same address, on which the caller listens |
 | borrowed | ``claim(borrow=True)`` | likewise, but only while no other program has the port; for the host's addresses |
 
+``borrow_for_others`` borrows a port for another process, such as the registry. That lasts as long as the cluster, so it
+is not worth a fast poll: the process itself passes connections on to a program that has just bound the port.
+
 Node ports, IPv6 addresses, and external IPs that are addresses of this host are not redirected: they are bound as they
 are, and can conflict.
 
@@ -22,7 +25,7 @@ import errno
 import logging
 import os
 import socket
-from collections.abc import Collection, Hashable, Iterable, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from ipaddress import ip_address, ip_network
@@ -32,9 +35,10 @@ from knarr.linux import conntrack, nft
 from knarr.linux import redirects as table
 from knarr.linux.firewall import kernel
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
+from knarr.linux.port_holder import is_free
 from knarr.linux.redirects import REFUSE, Content, Endpoint
 from knarr.proxy.hosts import routes
-from knarr.proxy.userspace.sockets import is_free, is_host_local
+from knarr.proxy.userspace.sockets import is_host_local
 
 log = logging.getLogger(__name__)
 
@@ -81,6 +85,7 @@ class Redirects:
         self._idle_external: set[Endpoint] = set()  # reserved, not claimed, and open to other clusters
         self._targets: set[Endpoint] = set()
         self._borrowed: dict[Endpoint, int] = {}
+        self._borrowed_for_others: Mapping[Endpoint, int] = {}
         self._written: Content | None = None  # None: unknown, so write everything
         self._changed = asyncio.Event()
         self.own_sockets: set[Endpoint] = set()
@@ -160,6 +165,12 @@ class Redirects:
                 self._claimed.remove(endpoint)
         self._changed.set()
 
+    def borrow_for_others(self, targets: Mapping[Endpoint, int]) -> None:
+        """Set the endpoints that lead to ports of other processes while they are free. Call it periodically, too."""
+        self._borrowed_for_others = targets
+        if self._written is not None and self._written.host != self._free_borrowed():
+            self._changed.set()
+
     def _can_redirect(self, address: str) -> bool:
         """A Service must not take a port of the host's own addresses, such as 22, from the program that has it."""
         if self._socket is None or ":" in address or is_host_local(address):
@@ -208,7 +219,8 @@ class Redirects:
             self._changed.set()
 
     def _free_borrowed(self) -> dict[Endpoint, int]:
-        return {end: target for end, target in self._borrowed.items() if end in self.own_sockets or is_free(*end)}
+        borrowed = {**self._borrowed_for_others, **self._borrowed}
+        return {end: target for end, target in borrowed.items() if end in self.own_sockets or is_free(*end)}
 
     def _desired_content(self) -> Content:
         services = {endpoint: REFUSE for endpoints in self._reserved.values() for endpoint in endpoints}

@@ -55,19 +55,6 @@ def host_port(address: str, port: int) -> str:
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
-def is_free(protocol: int, address: str, port: int) -> bool:
-    """Whether a server could bind this IPv4 address and port now. Raises OSError if there are no descriptors left."""
-    is_tcp = protocol == socket.IPPROTO_TCP
-    with socket.socket(socket.AF_INET, socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_tcp)  # ignore connections in TIME_WAIT
-        probe.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
-        try:
-            probe.bind((address, port))
-        except OSError:
-            return False
-    return True
-
-
 def accept(listener: socket.socket) -> tuple[socket.socket, str]:
     """Accept a connection; return its non-blocking socket and the client's address. Raises BlockingIOError, OSError.
 

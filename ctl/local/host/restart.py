@@ -14,7 +14,7 @@ from knarr.ctl.local.host import processes, supervisor_client
 from knarr.ctl.local.host.clients import api_servers, store_tls
 from knarr.ctl.local.host.connection_hold import hold_connections
 from knarr.ctl.local.host.converge import STOP_GRACE_S, Reporter, changed_flags, converge, stored_command_lines
-from knarr.ctl.local.host.port_forwarder.start import REPORT, accepts_requests
+from knarr.ctl.local.host.port_forwarder.start import REPORT, knows_borrowed_ports
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, components
 from knarr.ctl.local.state.errors import LocalClusterError
@@ -140,19 +140,20 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
 
 
 async def _replace_old_forwarder(layout: Layout) -> None:
-    """Stop a port forwarder that predates the proxy's redirects, and wait until its monitor has started a new one.
+    """Stop a port forwarder that misreads the proxy's redirects, and wait until its monitor has started a new one.
 
-    The old one would publish the proxy's own ports in place of those of load balancers and Ingresses.
+    The old one would omit the registry's own port, or publish the proxy's own in place of those of load balancers.
     """
-    if not layout.rootless.exists() or accepts_requests(layout.logs):  # requests are as old as redirects
+    if not layout.rootless.exists() or knows_borrowed_ports(layout.logs):
         return
     for pid in procfs.pids():
         argv = [*processes.command_line(pid)]
-        if argv[-4:-2] != ["-m", "ctl.outside"] or Path(argv[-1]).resolve() != (layout.logs / REPORT).resolve():
+        is_forwarder = argv[-4:-2] in (["-m", "ctl.outside"], ["-m", "knarr.ctl.outside"])
+        if not is_forwarder or Path(argv[-1]).resolve() != (layout.logs / REPORT).resolve():
             continue
         if process := processes.identify(pid):
             await processes.stop(process, STOP_GRACE_S)
             deadline = time.monotonic() + FORWARDER_TIMEOUT_S
-            while not accepts_requests(layout.logs) and time.monotonic() < deadline:  # noqa: ASYNC110 - it is a file
+            while not knows_borrowed_ports(layout.logs) and time.monotonic() < deadline:  # noqa: ASYNC110 - a file
                 await asyncio.sleep(0.05)
             return

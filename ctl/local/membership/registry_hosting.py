@@ -22,6 +22,7 @@ async def publish(client: "Client", settings: Settings) -> None:
     A ConfigMap without knarr's label describes the user's own registry, and stays unchanged.
     """
     # There is no hostFromClusterNetwork, because the registry listens only on loopback.
+    # Its borrowed port is not announced, because that may lead to another registry.
     address = settings.address("registry")
     text = f'host: "{address}"\nhostFromContainerRuntime: "{address}"\n'
     accepts_pushes = settings.pushes != "nobody"

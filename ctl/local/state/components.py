@@ -363,6 +363,8 @@ def proxy(cluster: LocalCluster) -> Component:
     published = [(node, port) for node in nodes(settings) for port in settings.spec_of(node.number).ports]
     if settings.node_networks:
         argv += ["--node-networks", *(f"--publish={node.ip}={port}" for node, port in published)]
+    if settings.borrowed_port:
+        argv.append(f"--borrow-port={settings.borrowed_port}={settings.port('registry')}")
     if settings.lan:
         argv.append(f"--lan-cidr={settings.lan}")
     elif not settings.port_offset and not settings.node_networks:
@@ -389,6 +391,8 @@ def registry(cluster: LocalCluster) -> Component:
         f"--root={cluster.layout.state_dir / 'registry'}",
         f"--listen={address}",
     ]
+    if cluster.settings.borrowed_port:
+        argv.append(f"--borrowed-port={cluster.settings.borrowed_port}")
     argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
     return Component("registry", argv, address, Probe.HTTP, [address])
 

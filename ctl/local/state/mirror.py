@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import PORTS
 from knarr.storage.files import replace_file
 from knarr.storage.user_files import read_file
 
@@ -48,13 +49,26 @@ def write_registries(cluster: LocalCluster) -> None:
     """
     layout, settings = cluster.layout, cluster.settings
     name, local = name_of(settings.mirror), f"http://{settings.address('registry')}"
-    table = f'["{name}"]\nmirrors = ["{local}"]\n'
+    table = _table(name, local)
     if not layout.registries.exists() or read_file(layout.registries) == TEMPLATE.encode():
         if settings.mirror or not layout.registries.exists():
             text = f"{TEMPLATE}\n{table}" if settings.mirror else TEMPLATE
             replace_file(layout.registries, text, 0o600)  # users may add passwords to it
-    elif settings.mirror and local not in _mirrors(layout, name):
-        raise LocalClusterError(f"{layout.registries} does not configure the mirror of {name}: add this to it\n{table}")
+    elif settings.mirror and local not in (mirrors := _mirrors(layout, name)):
+        # Earlier releases named the port that the registry now only borrows, and that may lead to another one.
+        former = f"http://127.0.0.1:{PORTS['registry-borrowed'] + settings.port_offset}"
+        content = read_file(layout.registries)
+        generated = _table(name, former).encode()
+        if generated in content:
+            replace_file(layout.registries, content.replace(generated, table.encode()), 0o600)
+        elif former not in mirrors:
+            raise LocalClusterError(
+                f"{layout.registries} does not configure the mirror of {name}: add this to it\n{table}"
+            )
+
+
+def _table(name: str, url: str) -> str:
+    return f'["{name}"]\nmirrors = ["{url}"]\n'
 
 
 def _mirrors(layout: Layout, name: str) -> list[str]:

@@ -17,7 +17,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import claim_network
 from knarr.ctl.local.state.node_specs import check_node_name, spec_of
 from knarr.ctl.local.state.ranges import NETWORKS, find_overlap
-from knarr.ctl.local.state.reservations import is_reserved, offsets
+from knarr.ctl.local.state.reservations import is_reserved, offsets, reserving_clusters
 from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings, read_settings
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 
@@ -61,6 +61,8 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
     if os.geteuid() == 0 and not (is_stored and settings.has_node and layout.run.exists()):
         settings = replace(settings, has_node=may_isolate())
     check(settings)
+    if settings.borrowed_port:
+        _check_registry_port_is_unique(layout, settings)
     if layout.config.exists():
         topology.check_unchanged(before, settings)
     if not settings.is_guest and not layout.run.exists():
@@ -135,8 +137,9 @@ def check(settings: Settings) -> Settings:
         raise LocalClusterError(str(err)) from err
     if settings.api_port > 65535:
         raise LocalClusterError(f"--apiserver-port {settings.api_port} is out of range: 1 to 65535")
+    _check_registry_port(settings)
     for listener in PORTS:
-        if not 1 <= settings.port(listener) <= 65535:
+        if listener != "registry-borrowed" and not 1 <= settings.port(listener) <= 65535:
             raise LocalClusterError(
                 f"--port-offset {settings.port_offset} puts the {listener} on port {settings.port(listener)}"
             )
@@ -174,6 +177,34 @@ def check(settings: Settings) -> Settings:
     if not 0 <= settings.network < NETWORKS:
         raise LocalClusterError(f"--network {settings.network} is out of range: 0 to {NETWORKS - 1}")
     return settings
+
+
+def _check_registry_port(settings: Settings) -> None:
+    """Raise LocalClusterError if the registry cannot borrow the port of ``--registry-port``. Pure."""
+    if not (port := settings.registry_port):
+        return
+    if not 1024 <= port <= 65535:
+        raise LocalClusterError(f"--registry-port {port} is out of range: 1024 to 65535, or 0 for none")
+    for listener in PORTS.keys() - {"registry-borrowed"}:
+        if settings.has_node and settings.port(listener) == port:
+            raise LocalClusterError(f"--registry-port {port} is already the port of the {listener}: choose another")
+
+
+def _check_registry_port_is_unique(layout: Layout, settings: Settings) -> None:
+    """Raise LocalClusterError if a running cluster borrows the same port: a push could reach either registry."""
+    for directory in reserving_clusters():
+        other = Layout(directory)
+        try:
+            theirs = read_settings(other)
+        except (LocalClusterError, OSError):
+            continue
+        # With the same offset all ports conflict, and that error has the better remedy.
+        is_shared = theirs.borrowed_port == settings.borrowed_port and theirs.port_offset != settings.port_offset
+        if is_shared and other.run.exists() and directory.resolve() != layout.state_dir.resolve():
+            raise LocalClusterError(
+                f"port {settings.borrowed_port} leads to the registry of the cluster in {directory}: choose another "
+                "with --registry-port, or 0 for none"
+            )
 
 
 def _default_settings() -> Settings:

@@ -48,7 +48,8 @@ PORTS = {
     "hollow": 10260,
     "addons": 10261,
     "scheduler": 10259,
-    "registry": 5000,
+    "registry": 10262,
+    "registry-borrowed": 5000,
 }
 """The port of each listener, without the offset."""
 
@@ -153,6 +154,12 @@ class Settings:
     pushes: str = setting(
         "root", "--registry-pushes", "Which users of this host may push to the local registry; default root.",
         type=cli.choice("root", "everybody", "nobody"),
+    )  # fmt: skip
+    registry_port: int | None = setting(
+        None, "--registry-port",
+        "Port of localhost that leads to the local registry while nothing else uses it; default 5000 plus "
+        "--port-offset, 0 for none.",
+        type=cli.at_least(0), metavar="PORT",
     )  # fmt: skip
     docker_tcp: str = setting(
         "", "--docker-tcp", "Also serve Docker's API at this address, to clients with its certificate; default off.",
@@ -309,6 +316,10 @@ class Settings:
             listener = "rest"
         if listener == "rest" and self.api_port:
             return self.api_port
+        if listener == "registry" and not self.has_node:  # there is no proxy to redirect the usual port
+            return self.port("registry-borrowed") or PORTS[listener] + self.port_offset
+        if listener == "registry-borrowed" and self.registry_port is not None:
+            return self.registry_port
         steps = {"rest": self.rest_step, "apiserver": self.api_step, "store-peer": self.api_step}
         return PORTS[listener] + self.port_offset + steps.get(listener, 0)
 
@@ -348,6 +359,14 @@ class Settings:
     def has_registry(self) -> bool:
         """Whether this host runs the local registry. Scripts for kind start and announce their own."""
         return self.is_founding_host and (not self.cluster_name or bool(self.mirror))
+
+    @property
+    def borrowed_port(self) -> int:
+        """The port of localhost that leads to the local registry while nothing else uses it; 0 if there is none.
+
+        It is for the user's scripts. knarr itself uses ``address("registry")``, which never leads to another registry.
+        """
+        return self.port("registry-borrowed") if self.has_registry and self.has_node else 0
 
     @property
     def has_members(self) -> bool:

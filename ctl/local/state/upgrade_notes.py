@@ -38,6 +38,10 @@ def _has_containers(layout: Layout) -> bool:
     return layout.containers.is_dir() and any(layout.containers.iterdir())
 
 
+def _has_registry(layout: Layout) -> bool:
+    return (layout.state_dir / "registry").is_dir()
+
+
 def _has_legacy_local_ca(layout: Layout) -> bool:
     return (layout.local_ca / "ca.crt").exists() and not (layout.local_ca / "root.crt").exists()
 
@@ -198,6 +202,11 @@ NOTES = (
         "The local CA must be replaced",
         _has_legacy_local_ca,
         "Go rejects that of 0.3, and Java accepts it for any name: upgrade your other clusters, and run 'ctl trust'",
+    ),
+    Note(
+        "The local registry gives way on port 5000",
+        _has_registry,
+        "containers and programs can take that port; 'ctl env' prints the registry's own address as KNARR_REGISTRY",
     ),
 )
 

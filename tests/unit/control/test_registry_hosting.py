@@ -17,8 +17,8 @@ async def test_the_config_map_follows_the_settings_unless_it_is_the_users_own(cl
         await publish(client, Settings(node_name="node", node_ip="192.0.2.1", **settings))
         return yaml.safe_load((await client.get(ConfigMap, NAME, NAMESPACE)).data[KEY])
 
-    assert await hosting_after() == {"host": "127.0.0.1:5000", "hostFromContainerRuntime": "127.0.0.1:5000"}
-    assert (await hosting_after(port_offset=100))["host"] == "127.0.0.1:5100"
+    assert await hosting_after() == {"host": "127.0.0.1:10262", "hostFromContainerRuntime": "127.0.0.1:10262"}
+    assert (await hosting_after(port_offset=100))["host"] == "127.0.0.1:10362"
     with pytest.raises(NotFound):
         await hosting_after(pushes="nobody")
     await client.create(ConfigMap(metadata={"name": NAME, "namespace": NAMESPACE}, data={KEY: "host: mine:1"}))

@@ -32,7 +32,7 @@ def test_the_local_registry_mirrors_and_the_runtime_tries_it_first(tmp_path: Pat
     argv = components.registry(LocalCluster(layout, MIRRORING)).argv
     assert argv[-2:] == ["--mirror=https://registry-1.docker.io", f"--registries={layout.registries}"]
     mirror.write_registries(LocalCluster(layout, MIRRORING))
-    assert tomllib.loads(layout.registries.read_text()) == {"docker.io": {"mirrors": ["http://127.0.0.1:5100"]}}
+    assert tomllib.loads(layout.registries.read_text()) == {"docker.io": {"mirrors": ["http://127.0.0.1:10362"]}}
     mirror.write_registries(LocalCluster(layout, MIRRORING))  # and again
 
 
@@ -49,14 +49,22 @@ def test_an_edited_file_is_preserved_and_a_missing_mirror_is_reported(tmp_path: 
     layout = Layout(tmp_path)
     layout.registries.write_text('["lab.test"]\ninsecure = true\n')
     with pytest.raises(
-        LocalClusterError, match=r'add this to it\n\["docker.io"\]\nmirrors = \["http://127.0.0.1:5100"\]'
+        LocalClusterError, match=r'add this to it\n\["docker.io"\]\nmirrors = \["http://127.0.0.1:10362"\]'
     ):
         mirror.write_registries(LocalCluster(layout, MIRRORING))
     assert layout.registries.read_text() == '["lab.test"]\ninsecure = true\n'
-    layout.registries.write_text('["docker.io"]\r\nmirrors = ["http://127.0.0.1:5100/"]\r\n', encoding="utf-16")
+    layout.registries.write_text('["docker.io"]\r\nmirrors = ["http://127.0.0.1:10362/"]\r\n', encoding="utf-16")
     mirror.write_registries(LocalCluster(layout, MIRRORING))
     layout.registries.write_text('[docker.io]\nmirrors = ["http://127.0.0.1:5100"]\n')
     mirror.write_registries(LocalCluster(layout, MIRRORING))
     layout.registries.write_text("[")
     with pytest.raises(LocalClusterError, match="is not a valid registries file"):
         mirror.write_registries(LocalCluster(layout, MIRRORING))
+
+
+def test_the_table_of_an_earlier_release_moves_to_the_registrys_own_port(tmp_path: Path) -> None:
+    layout = Layout(tmp_path)
+    text = mirror.TEMPLATE + '\n["docker.io"]\nmirrors = ["http://127.0.0.1:5100"]\nusername = "me"\n'
+    layout.registries.write_text(text)
+    mirror.write_registries(LocalCluster(layout, MIRRORING))
+    assert layout.registries.read_text() == text.replace("5100", "10362")

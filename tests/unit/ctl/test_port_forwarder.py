@@ -1,6 +1,6 @@
 """The ports that are forwarded between a rootless cluster and the host, in both directions."""
 
-from knarr.ctl.local.host.port_forwarder.plan import Port, plan_inward, plan_ipv6_aliases, plan_outward
+from knarr.ctl.local.host.port_forwarder.plan import Port, plan_borrowed, plan_inward, plan_ipv6_aliases, plan_outward
 
 OWN = ["192.0.2.5"]
 
@@ -55,3 +55,18 @@ def test_ipv6_loopback_leads_where_localhost_does_except_to_components() -> None
         "[::1]:8080": "10.98.0.1:8080",
         "[::1]:9000": "[::1]:9000",
     }
+
+
+def test_a_borrowed_port_is_published_only_if_nothing_else_needs_it() -> None:
+    borrowed = ports("127.0.0.1:5000")
+    unrelated = [*ports("192.0.2.5:5000", "127.0.0.1:5001"), Port(17, "127.0.0.1", 5000)]
+    assert plan_borrowed(borrowed, unrelated, [5001]) == {*borrowed}
+    assert not plan_borrowed(borrowed, ports("0.0.0.0:5000"), [])
+    assert not plan_borrowed(borrowed, ports("127.0.0.1:5000"), [])
+    assert not plan_borrowed(borrowed, [], [5000])
+
+
+def test_the_mirror_of_a_port_that_another_cluster_has_borrowed_leaves_it_free() -> None:
+    plan = plan_outward(ports("127.0.0.1:5000", "127.0.0.1:5001"), OWN, borrowed=[5000])
+    mirrors = {str(relay): str(port) for relay, port in plan.items()}
+    assert mirrors == {"127.0.0.1:63001": "127.0.0.1:5000", "127.0.0.1:5001": "127.0.0.1:5001"}

@@ -16,6 +16,7 @@ from knarr.concurrency.tasks import start_task
 from knarr.cri_runtime.linux.namespace import setns
 from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay
 from knarr.ctl.local.host.port_forwarder import gateway, sockets
+from knarr.ctl.local.host.port_forwarder.borrowed_ports import BORROWED, REQUESTED, MirrorRedirects, Signals
 from knarr.ctl.local.host.port_forwarder.gateway import Gateway
 from knarr.ctl.local.host.port_forwarder.plan import (
     ANY,
@@ -23,6 +24,8 @@ from knarr.ctl.local.host.port_forwarder.plan import (
     LOCALHOST6,
     Port,
     is_loopback,
+    loopback_numbers,
+    plan_borrowed,
     plan_inward,
     plan_ipv6_aliases,
     plan_outward,
@@ -131,6 +134,10 @@ class Forwarder:
         self._outward = Relays(self._cluster, self._route_to_host)
         self._outgoing = Relays(self._gateway, self._route_to_internet)
         self._outgoing.plan = {port: port for port in gateway.RELAYS}
+        self._mirror_redirects = self._cluster.call(MirrorRedirects)
+        self._borrowed_signals = Signals(BORROWED)
+        self._requested_signals = Signals(REQUESTED)
+        self._borrowed: set[int] = set()  # the ports that this cluster has borrowed
         self._seen: object = None
         self._published: dict[Port, Port] = {}  # the inward plan without its aliases on ::1
         self._services = ServicePorts(report.parent)
@@ -146,7 +153,8 @@ class Forwarder:
     def poll(self) -> None:
         """Reconcile if anything has changed. This is all that an idle forwarder runs. Raises OSError."""
         now, gateway_state = time.monotonic(), (self._gateway.program, self._gateway.uplink)
-        inputs = *map(_version_of, self._files), os.pread(self._lowest_port, 16, 0), gateway_state
+        requested = self._requested_signals.from_others(self._borrowed)
+        inputs = *map(_version_of, self._files), os.pread(self._lowest_port, 16, 0), gateway_state, requested
         if (
             inputs != self._reconciled
             or self._translated.have_changed()
@@ -163,14 +171,13 @@ class Forwarder:
         names = [
             Port(protocol, server, 53) for server in resolver.servers(resolver.read()) for protocol in sockets.STATES
         ]
-        host_ports, cluster_ports = (
-            self._inward.others() | {*names},
-            self._translated.resolve(self._outward.others()),
-        )
+        host_ports = self._inward.others() | {*names}
+        cluster_ports = self._cluster_ports(host_ports)
+        borrowed_elsewhere = self._borrowed_signals.from_others(loopback_numbers(host_ports))
         lowest = int(LOWEST_PORT.read_text())
-        if (host_ports, cluster_ports, lowest) != self._seen:
-            self._seen = host_ports, cluster_ports, lowest
-            self._outward.plan = plan_outward(host_ports, self._shared)
+        if (host_ports, cluster_ports, borrowed_elsewhere, lowest) != self._seen:
+            self._seen = host_ports, cluster_ports, borrowed_elsewhere, lowest
+            self._outward.plan = plan_outward(host_ports, self._shared, borrowed_elsewhere)
             self._published = plan_inward(cluster_ports, {*self._shared} - {DUMMY_ADDRESS}, lowest)
             with suppress(OSError):  # if /proc/sys is read-only, the engine shifts all ports below 1024
                 self._cluster.call(LOWEST_PORT.write_text, str(lowest))
@@ -178,6 +185,8 @@ class Forwarder:
         self._inward.plan = plan_ipv6_aliases(self._published) | self._published | services
         for relays in (self._outward, self._inward, self._outgoing):
             relays.reconcile()
+        self._mirror_redirects.replace(self._outward.plan)
+        self._requested_signals.replace(loopback_numbers(self._inward.refused) & borrowed_elsewhere)
         if services.keys() & self._inward.refused.keys():
             return False  # the next pass chooses another port
         ports = [
@@ -193,11 +202,22 @@ class Forwarder:
         if not self._services.numbers.keys() <= self._requests:
             self._requests = set(self._services.numbers)
         report["requests"] = sorted(map(str, self._requests))
+        report["borrowed"] = sorted(self._borrowed)
         if report != self._reported:
             with suppress(OSError):  # the disk is full, or 'ctl down --purge' has removed the directory
                 replace_file(self._report, json.dumps(report, indent=2) + "\n")
                 self._reported = report
         return report == self._reported and not self._outgoing.refused
+
+    def _cluster_ports(self, host_ports: set[Port]) -> set[Port]:
+        """Return the cluster's ports, without the borrowed ones that are needed otherwise. Raises OSError."""
+        listeners = self._outward.others()
+        ports = self._translated.resolve(listeners)
+        borrowed = self._translated.borrowed(listeners)
+        self._borrowed = loopback_numbers(borrowed)
+        self._borrowed_signals.replace(self._borrowed)  # before the port opens, so that no forwarder takes it for fixed
+        requested = self._requested_signals.from_others(self._borrowed - loopback_numbers(ports))
+        return ports | plan_borrowed(borrowed, ports | host_ports, requested)
 
     def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         """The cluster sees a client on another host with its own address, and another local user as
@@ -223,7 +243,7 @@ class Forwarder:
     def _route_to_host(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         """Servers that trust 127.0.0.1 must not trust containers, so these connect to the host's current address."""
         if local[0] not in (FORWARDED_HOST, DUMMY_ADDRESS):
-            return Hop(self._host, local)
+            return Hop(self._host, (local[0], self._outward.plan.get(port, port).number))
         if address := source_address(DEFAULT_ROUTE_PROBE):
             return Hop(self._host, (address, port.number))
         return Hop(self._host, (LOCALHOST, port.number), OTHER_USER_ADDRESS)

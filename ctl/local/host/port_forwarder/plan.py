@@ -5,6 +5,7 @@ addresses of load balancers, and a user may not listen on privileged ports.
 """
 
 from collections.abc import Collection, Iterable
+from socket import IPPROTO_TCP
 from typing import NamedTuple
 
 from knarr.linux.host_access import FORWARDED_HOST, shift_port
@@ -13,6 +14,10 @@ ANY, LOCALHOST, LOCALHOST6 = "0.0.0.0", "127.0.0.1", "::1"
 LOAD_BALANCERS = "10.98."
 LOAD_BALANCERS_ON_HOST = "127.98."
 """The prefix of all load balancer addresses, in the cluster and on the host."""
+FIRST_HIDDEN = 61_000
+"""The ports from here on are only the targets of redirects."""
+HIDDEN_MIRRORS = 2999
+"""How many of them are for mirrors. The proxy prefers the later ones, and a prime keeps port offsets apart."""
 
 
 class Port(NamedTuple):
@@ -63,8 +68,23 @@ def plan_ipv6_aliases(inward: dict[Port, Port]) -> dict[Port, Port]:
     }
 
 
-def plan_outward(listening: Iterable[Port], shared: Collection[str]) -> dict[Port, Port]:
-    """Return the ports to open in the cluster for the host's ``listening`` ports. Each forwards to itself.
+def loopback_numbers(ports: Iterable[Port]) -> set[int]:
+    """Return the numbers of the TCP ports that include 127.0.0.1."""
+    return {port.number for port in ports if port.protocol == IPPROTO_TCP and port.address in (ANY, LOCALHOST)}
+
+
+def plan_borrowed(borrowed: Iterable[Port], others: Iterable[Port], requested: Collection[int]) -> set[Port]:
+    """Return the ``borrowed`` ports to publish: those that ``others`` lack, and no cluster has requested."""
+    taken = loopback_numbers(others).union(requested)
+    return {port for port in borrowed if port.number not in taken}
+
+
+def plan_outward(
+    listening: Iterable[Port], shared: Collection[str], borrowed: Collection[int] = ()
+) -> dict[Port, Port]:
+    """Return the ports to open in the cluster for the host's ``listening`` ports, each with the one that it mirrors.
+
+    That is the same port, unless another cluster has only ``borrowed`` it on 127.0.0.1. Such a port must stay free.
 
     A port on all addresses is opened only on those of the host, and on ``FORWARDED_HOST``. That leaves it free on the
     addresses of services. A port on the host's loopback stays on loopback, where containers cannot reach it.
@@ -75,7 +95,12 @@ def plan_outward(listening: Iterable[Port], shared: Collection[str]) -> dict[Por
         for address in ((LOCALHOST, FORWARDED_HOST, *shared) if port.address == ANY else (port.address,))
         if port.address == ANY or address in shared or is_loopback(address)
     ]
-    return {port: port for port in ports}
+    plan = {}
+    for port in ports:
+        is_moved = port.number in borrowed and port[:2] == (IPPROTO_TCP, LOCALHOST)
+        relay = port._replace(number=FIRST_HIDDEN + port.number % HIDDEN_MIRRORS) if is_moved else port
+        plan[relay] = port
+    return plan
 
 
 def _is_load_balancer(port: Port) -> bool:

@@ -8,7 +8,7 @@ import os
 import re
 import socket
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from knarr.cri_runtime.network.hostports import list_host_ports
 from knarr.cri_runtime.network.relay import Side
-from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST6, Port
+from knarr.ctl.local.host.port_forwarder.plan import ANY, FIRST_HIDDEN, LOCALHOST, LOCALHOST6, Port
 from knarr.linux import redirects
 from knarr.linux.constants import AF_NETLINK
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
@@ -124,6 +124,11 @@ def _address_of(message: bytes) -> str:
     return LOCALHOST6 if parse_attrs(message[72:]).get(INET_DIAG_SKV6ONLY) == b"\1" else ANY
 
 
+def _is_public(target: Port) -> bool:
+    """Whether the target of a redirect is a server's own port, to which clients also connect directly."""
+    return target.address == LOCALHOST and target.number < FIRST_HIDDEN
+
+
 class TranslatedPorts:
     """The ports that the kernel translates, and that may have no socket: the host ports of pods and containers, and the
     service ports that are redirected to the proxy."""
@@ -135,6 +140,7 @@ class TranslatedPorts:
         self._changes.bind((0, NFNLGRP_NFTABLES))
         self._ports: list[Port] | None = None
         self._redirected: dict[Port, Port] = {}  # the proxy's socket -> the port that it serves
+        self._borrowed: dict[Port, Port] = {}  # the socket of another server -> the port that it has borrowed
 
     def have_changed(self) -> bool:
         """Whether the kernel has reported a change of the packet filter since :meth:`resolve`. Raises OSError."""
@@ -149,14 +155,23 @@ class TranslatedPorts:
         return self._ports is None
 
     def resolve(self, listeners: Iterable[Port]) -> set[Port]:
-        """Return the ports that clients can connect to, given the sockets that listen. Raises OSError."""
+        """Return the ports that clients can connect to, given the sockets that listen. Raises OSError.
+
+        The result lacks those of :meth:`borrowed`.
+        """
         if self.have_changed() or self._ports is None:
-            self._redirected = {
+            served = {
                 Port(protocol, address, target): Port(protocol, address, number)
                 for (protocol, address, number), target in redirects.read_all(self._kernel).items()
             }
+            self._borrowed = {own: port for own, port in served.items() if _is_public(own)}
+            self._redirected = {own: port for own, port in served.items() if not _is_public(own)}
             self._ports = list(self._read())
         return {*self._ports, *(self._redirected.get(port, port) for port in listeners)}
+
+    def borrowed(self, listeners: Collection[Port]) -> set[Port]:
+        """Return the ports that servers have borrowed besides their own, as of the last :meth:`resolve`."""
+        return {port for own, port in self._borrowed.items() if own in listeners}
 
     def _read(self) -> Iterator[Port]:
         for listener, served in self._redirected.items():  # ``Listeners`` takes the proxy's UDP sockets for clients

@@ -88,6 +88,13 @@ def accepts_requests(directory: Path) -> bool:
     return False
 
 
+def knows_borrowed_ports(directory: Path) -> bool:
+    """Whether the forwarder publishes both ports of the registry. That of an older release does not."""
+    with suppress(OSError, ValueError):
+        return "borrowed" in json.loads((directory / REPORT).read_text())
+    return False
+
+
 def history(keeper_pid: int, directory: Path) -> dict[str, Any]:
     """How often the forwarder was restarted, and why and when it last exited; empty if it never did."""
     with suppress(OSError, ValueError):

@@ -1,0 +1,78 @@
+"""Serves the connections that the kernel redirects to the registry from a port that belongs to whoever binds it.
+
+The proxy removes such a redirect within seconds after another program has bound the port
+(``proxy/userspace/redirects.py``). No image may reach the wrong registry meanwhile, so there are two rules:
+
+- A redirected connection is served only if the port is still free. Otherwise it is relayed to the port's new owner.
+- It is closed after one response, because it would otherwise keep leading here after the port has changed hands.
+"""
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import cast
+
+from aiohttp import web
+
+from knarr.concurrency.tasks import start_task
+from knarr.linux.port_holder import is_free
+from knarr.linux.socket_owner import BYPASS_ADDRESS, original_destination
+
+LOCALHOST = "127.0.0.1"
+
+
+class BorrowedPort:
+    """The port ``number`` of 127.0.0.1. Relays run in ``tasks``."""
+
+    def __init__(self, number: int, tasks: asyncio.TaskGroup) -> None:
+        self._endpoint = LOCALHOST, number
+        self._tasks = tasks
+
+    def is_origin_of(self, transport: asyncio.BaseTransport) -> bool:
+        """Whether the client has connected to this port."""
+        return original_destination(transport.get_extra_info("socket")) == self._endpoint
+
+    async def close_after(self, request: web.Request, response: web.StreamResponse) -> None:
+        """Make ``response`` the last one of a redirected connection. This is a handler of ``on_response_prepare``."""
+        if request.transport is not None and self.is_origin_of(request.transport):
+            response.force_close()
+            response.headers["Connection"] = "close"
+
+    def hand_over(self, transport: asyncio.Transport) -> bool:
+        """Relay a new connection if it is meant for another program, and return whether it is."""
+        if not self.is_origin_of(transport) or is_free(socket.IPPROTO_TCP, *self._endpoint):
+            return False
+        client = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
+        transport.abort()  # the duplicate keeps the connection open
+        start_task(self._tasks, self._relay(client), name="relay")
+        return True
+
+    async def _relay(self, client: socket.socket) -> None:
+        from knarr.cri_runtime.network.relay import Hop, Side, relay_connection  # its package is large
+
+        async def connect() -> socket.socket:
+            hop = Hop(Side(), self._endpoint, BYPASS_ADDRESS)
+            with ExitStack() as on_error:
+                server = on_error.enter_context(hop.open(socket.IPPROTO_TCP))
+                await asyncio.get_running_loop().sock_connect(server, hop.server)
+                on_error.pop_all()
+            return server
+
+        await relay_connection(client, connect)
+
+
+class Dispatcher(asyncio.Protocol):
+    """The first protocol of each connection. It passes those that are meant for the registry to a new ``handler``."""
+
+    def __init__(self, port: BorrowedPort, handler: Callable[[], asyncio.Protocol]) -> None:
+        self._port = port
+        self._handler = handler
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Decide before anything is read, because the other program may not speak HTTP."""
+        if not self._port.hand_over(cast(asyncio.Transport, transport)):
+            handler = self._handler()
+            transport.set_protocol(handler)
+            handler.connection_made(transport)
