@@ -129,7 +129,8 @@ async def _get(
     def headers(url: str) -> dict[str, str]:
         return {"Authorization": basic(auth)} if auth.username and _origin(url) == origin else {}
 
-    async with await session.send("GET", url, headers=headers, tls=endpoint.tls_to) as response:
+    request = session.send("GET", url, headers=headers, tls=endpoint.tls_to, is_confined=endpoint.is_confined)
+    async with await request as response:
         return await _read(response)
 
 
@@ -146,7 +147,13 @@ async def _post(
     body = urlencode([*fields, ("client_id", _CLIENT), *scope, *grant.items()])
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
     async with await session.send(
-        "POST", realm, headers=headers, data=body.encode(), tls=endpoint.tls_to, follow=False
+        "POST",
+        realm,
+        headers=headers,
+        data=body.encode(),
+        tls=endpoint.tls_to,
+        follow=False,
+        is_confined=endpoint.is_confined,
     ) as response:
         return await _read(response)
 

@@ -15,6 +15,7 @@ The URL of a mirror may have a path. Its login and certificates are in the table
 directories of docker, podman and containerd apply too, and one next to the file (:mod:`.certs`).
 
 ``localhost`` and 127.0.0.0/8 need no settings for plain HTTP. TLS is used if they have a ``ca`` or support only TLS.
+The same goes for other names that resolve to 127.0.0.0/8, but they are tried with verified TLS first (:mod:`.remote`).
 """
 
 import ssl
@@ -97,6 +98,10 @@ class Endpoint:
     """Whether tags may be resolved here."""
     certs_directory: Path = SYSTEM_DIRECTORIES[0]
     """The ``certs.d`` directory to suggest in errors."""
+    has_default_tls: bool = False
+    """Whether it uses verified TLS only because no setting mentions it."""
+    is_local: bool = False
+    """Whether its name was found to resolve to loopback. Connections to it must then not leave this host."""
 
     @property
     def certificates(self) -> Path:
@@ -119,7 +124,12 @@ class Endpoint:
 
     def tls_to(self, url: str) -> ssl.SSLContext | bool:
         """The TLS settings for ``url``. Loopback cannot be intercepted: without a CA, certificates are not checked."""
-        return False if self.tls is True and self.schemes and is_loopback(urlsplit(url).netloc) else self.tls
+        is_on_loopback = is_loopback(urlsplit(url).netloc) or self.is_confined(url)
+        return False if self.tls is True and self.schemes and is_on_loopback else self.tls
+
+    def is_confined(self, url: str) -> bool:
+        """Whether a request for ``url`` may only go to loopback, whatever its name resolves to by then."""
+        return self.is_local and urlsplit(url).hostname == urlsplit(self.url).hostname
 
 
 @dataclass(frozen=True)
@@ -181,7 +191,9 @@ class Registries:
             schemes = ("https", "http")  # docker tries an insecure registry in this order
         elif url.startswith("http:"):
             schemes = ("http", "https")
-        return Endpoint(registry, url, auth or settings.auth, tls, schemes=schemes, headers=headers)
+        is_default = tls is True and not schemes and registry != DOCKER_HUB
+        login = auth or settings.auth
+        return Endpoint(registry, url, login, tls, schemes=schemes, headers=headers, has_default_tls=is_default)
 
     def _mirror(self, registry: str, url: str) -> Iterator[Endpoint]:
         """The endpoints of a mirror in the file. Its path may belong before or after ``/v2``: try both."""

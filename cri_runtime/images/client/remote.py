@@ -8,9 +8,11 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import socket
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, quote, urlsplit
 
@@ -134,12 +136,19 @@ class Remote:
 
         await self._detect_scheme()
         url, retries = self._with_scheme(url), Retries(attempts)
+        may_adapt = not self._has_responded
         while True:
+            attempted = self.endpoint, url
             try:
                 response = await self._send_authorized(method, url, actions, sources, headers, data)
             except aiohttp.TooManyRedirects as err:
                 raise RegistryError(self.host, f"{what}: too many redirects from registry {self.host}") from err
             except (TimeoutError, aiohttp.ClientError, OSError) as err:
+                if may_adapt and _is_failure_to_connect(err):
+                    may_adapt = False
+                    url = await self._adapt(url)
+                    if (self.endpoint, url) != attempted:
+                        continue
                 is_outage = self._has_responded and self.outage_s > 0 and not isinstance(err, aiohttp.ClientSSLError)
                 wait_s = retries.next_wait_s(self.outage_s if is_outage else 0.0)
                 if wait_s is None or (isinstance(err, aiohttp.ClientConnectorError) and not is_outage):
@@ -158,6 +167,11 @@ class Remote:
                     error = await self._error_from_response(
                         response, what, retry_after_s(response.headers, time.time())
                     )
+                if may_adapt and response.status == 400 and url.startswith("http:"):  # the port may now expect TLS
+                    may_adapt = False
+                    url = await self._adapt(url)
+                    if (self.endpoint, url) != attempted:
+                        continue
             await self._wait_or_raise(error, retries)
 
     async def _wait_or_raise(self, error: RegistryError, retries: Retries) -> None:
@@ -193,20 +207,35 @@ class Remote:
             self._on_wait(f"registry {self.host} {reason}: trying again in {format_duration(wait_s)}")
         await asyncio.sleep(wait_s)
 
-    async def _detect_scheme(self) -> None:
-        """Detect once per host whether the registry supports TLS, unless the settings determine it.
+    async def _adapt(self, url: str) -> str:
+        """After a failed first request, detect the scheme again, and return ``url`` with it.
+
+        Another server may have taken the port. Or the registry's name resolves to loopback, where dockerd needs no TLS
+        either. That is checked only now, so that other registries need no second lookup.
+        """
+        may_be_local = self.endpoint.has_default_tls and not proxy_of(self.endpoint.url, os.environ)
+        if may_be_local and await _resolves_to_loopback(urlsplit(self.endpoint.url).hostname or ""):
+            self.endpoint = replace(self.endpoint, is_local=True, schemes=("https", "http"))
+        await self._detect_scheme(again=True)
+        return self._with_scheme(url)
+
+    async def _detect_scheme(self, again: bool = False) -> None:
+        """Detect once per host, or ``again``, whether the registry supports TLS, unless the settings determine it.
 
         If no scheme works, return: the request itself then raises the error.
         """
         import aiohttp
 
-        if not self.endpoint.schemes or self.host in self._session.schemes:
+        if not self.endpoint.schemes or (self.host in self._session.schemes and not again):
             return
         for scheme in self.endpoint.schemes:
             url = f"{scheme}://{self.host}/v2/"
             try:
                 async with asyncio.timeout(_PROBE_TIMEOUT_S):
-                    async with await self._session.send("GET", url, tls=self.endpoint.tls_to, follow=False) as response:
+                    probe = self._session.send(
+                        "GET", url, tls=self.endpoint.tls_to, follow=False, is_confined=self.endpoint.is_confined
+                    )
+                    async with await probe as response:
                         # Go's servers, nginx and others respond like this to plain HTTP on a TLS port.
                         if scheme == "http" and response.status == 400 and b"HTTPS" in await _read_error_body(response):
                             continue
@@ -326,7 +355,9 @@ class Remote:
             login = {"Authorization": authorization} if authorization else {}
             return {**self.endpoint.headers, **(headers or {}), **login}
 
-        return await self._session.send(method, url, headers=headers_for, data=data, tls=self.endpoint.tls_to)
+        return await self._session.send(
+            method, url, headers=headers_for, data=data, tls=self.endpoint.tls_to, is_confined=self.endpoint.is_confined
+        )
 
     def _is_same_origin(self, url: str) -> bool:
         """Whether a URL has the endpoint's host, port and scheme, so that credentials may be sent to it.
@@ -350,6 +381,22 @@ class Remote:
         token = response.request_info.headers.get("Authorization", "").rpartition(" ")[2]
         body, secrets = await _read_error_body(response), [token, *self.endpoint.secrets]
         return error_from_response(response.status, body, what, self.host, location, username, wait_s, secrets)
+
+
+def _is_failure_to_connect(err: BaseException) -> bool:
+    """Whether a server's address is known, but the connection or its TLS handshake has failed."""
+    import aiohttp
+
+    return isinstance(err, aiohttp.ClientConnectorError) and not isinstance(err.os_error, socket.gaierror)
+
+
+async def _resolves_to_loopback(name: str) -> bool:
+    """Whether all IPv4 addresses of a host name are in 127.0.0.0/8."""
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(name, None, family=socket.AF_INET)
+    except OSError:
+        return False
+    return all(is_loopback(str(address[0])) for *_, address in found)
 
 
 def _port(parts: SplitResult) -> int:

@@ -62,9 +62,16 @@ class Session:
     def _proxied(self) -> aiohttp.ClientSession:
         return _client(trust_env=True, connector=self._direct.connector, connector_owner=False)
 
+    @cached_property
+    def _confined(self) -> aiohttp.ClientSession:
+        import aiohttp
+
+        # The kernel routes no packet with this source address to another host.
+        return _client(connector=aiohttp.TCPConnector(local_addr=("127.0.0.1", 0)))
+
     async def aclose(self) -> None:
         """Close all connections."""
-        for name in ("_proxied", "_direct"):
+        for name in ("_confined", "_proxied", "_direct"):
             if name in vars(self):
                 await vars(self)[name].close()
 
@@ -87,6 +94,7 @@ class Session:
         data: object = None,
         tls: Callable[[str], ssl.SSLContext | bool] | ssl.SSLContext | bool = True,
         follow: bool = True,
+        is_confined: Callable[[str], bool] = lambda url: False,
     ) -> aiohttp.ClientResponse:
         """Send a request and follow its redirects, also with a body. The caller closes the response.
 
@@ -96,6 +104,7 @@ class Session:
             tls: an SSL context, True for the system's CAs, False to check nothing; or a function that returns it for a
                 URL.
             follow: whether to follow redirects.
+            is_confined: returns whether the request for a URL must not leave this host.
 
         Raises aiohttp.ClientError, aiohttp.TooManyRedirects, OSError, TimeoutError, RegistryError for a proxy that
         cannot be used or refuses.
@@ -110,6 +119,7 @@ class Session:
                 {**IDENTITY_ENCODING, **((headers(url) if callable(headers) else headers) or {})},
                 data() if callable(data) else data,
                 system_context() if trust is True and url.startswith("https:") else trust,
+                self._confined if is_confined(url) else self._direct,
             )
             location = response.headers.get("Location", "")
             if not follow or response.status not in _REDIRECTS or not location:
@@ -123,7 +133,13 @@ class Session:
         raise aiohttp.TooManyRedirects(response.request_info, (response,))
 
     async def _request(
-        self, method: str, url: str, headers: dict[str, str], data: object, trust: ssl.SSLContext | bool
+        self,
+        method: str,
+        url: str,
+        headers: dict[str, str],
+        data: object,
+        trust: ssl.SSLContext | bool,
+        client: aiohttp.ClientSession,
     ) -> aiohttp.ClientResponse:
         """Send one request. aiohttp quotes the URL of a proxy in its errors, so it gets the login as a header."""
         import aiohttp
@@ -135,7 +151,7 @@ class Session:
             host = urlsplit(url).netloc
             raise RegistryError(host, f"the token or a header for {host} contains a line break: remove it")
         try:
-            response = await self._direct.request(
+            response = await client.request(
                 method,
                 verbatim_url(url),
                 headers=headers if is_tunneled else headers | proxy_headers,

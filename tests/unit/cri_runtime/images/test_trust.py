@@ -1,6 +1,7 @@
 """How registries are found and trusted: TLS with any kind of certificate, ``certs.d`` directories, mirrors."""
 
 import base64
+import socket
 import ssl
 import subprocess
 from collections.abc import Awaitable, Callable
@@ -8,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from aiohttp import web
+from aiohttp import ThreadedResolver, web
 
 from knarr.cri_runtime.images.client.hosts import Auth, Registries, RegistriesFileError, load_registries
-from knarr.cri_runtime.images.client.remote import Remote, Session
+from knarr.cri_runtime.images.client.remote import Remote, Session, _resolves_to_loopback
 from knarr.cri_runtime.images.errors import RegistryDenied, RegistryError, RegistryUnavailable
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.transfer.pull import Puller
@@ -68,6 +69,63 @@ async def test_an_insecure_registry_works_with_or_without_tls(
             for address in (tls, none):
                 await Pusher(store, hosts, session).push("kubia", f"{address}/k")
             assert session.schemes == {tls: "https", none: "http"}
+
+
+def resolve_names(monkeypatch: pytest.MonkeyPatch, addresses: list[str]) -> None:
+    """Let every name resolve to ``addresses``."""
+    real = socket.getaddrinfo
+
+    def getaddrinfo(host: str, *args: Any, **options: Any) -> list[Any]:
+        hosts = addresses if host.endswith(".test") else [host]
+        return [entry for address in hosts for entry in real(address, *args, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr("aiohttp.connector.DefaultResolver", ThreadedResolver)
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+async def test_a_name_that_resolves_to_loopback_needs_no_settings(
+    add: Make, store: ImageStore, tmp_path: Path, faulty: Any, certificate: Path, monkeypatch: Any, scheme: str
+) -> None:
+    await add("docker.io/library/kubia:latest")
+    resolve_names(monkeypatch, ["127.0.0.1"])
+    tls = server_context(certificate) if scheme == "https" else None
+    async with faulty(tmp_path / "a", plain, tls) as address, Session() as session:
+        name = address.replace("127.0.0.1", "registry.test")
+        await Pusher(store, Registries(), session).push("kubia", f"{name}/k")
+        await Puller(store, Registries(), session).pull(f"{name}/k")
+        assert session.schemes == {name: scheme}
+
+
+async def test_a_name_that_resolves_to_loopback_keeps_tls_if_it_has_a_ca(
+    tmp_path: Path, faulty: Any, certificate: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolve_names(monkeypatch, ["127.0.0.1"])
+    async with faulty(tmp_path / "a", plain) as address, Session() as session:
+        name = address.replace("127.0.0.1", "registry.test")
+        hosts = registries(tmp_path, f'["{name}"]\nca = "{certificate}"')
+        with pytest.raises(RegistryUnavailable, match="TLS with registry"):
+            await Remote(session, hosts.endpoints(name)[0], "k").tags()
+
+
+@pytest.mark.parametrize(
+    ("addresses", "expected"), [(["127.0.0.2"], True), (["192.0.2.1"], False), (["127.0.0.1", "192.0.2.1"], False)]
+)
+async def test_a_name_is_local_only_if_all_its_addresses_are(
+    monkeypatch: pytest.MonkeyPatch, addresses: list[str], expected: bool
+) -> None:
+    resolve_names(monkeypatch, addresses)
+    assert await _resolves_to_loopback("registry.test") == expected
+
+
+async def test_the_scheme_is_detected_again_when_another_registry_has_taken_the_port(
+    add: Make, store: ImageStore, tmp_path: Path, faulty: Any
+) -> None:
+    await add("docker.io/library/kubia:latest")
+    async with faulty(tmp_path / "a", plain) as address, Session() as session:
+        session.schemes[address] = "https"
+        await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
+        assert session.schemes == {address: "http"}
 
 
 async def test_a_certificate_that_is_not_trusted_is_reported_with_its_remedy(
