@@ -375,7 +375,14 @@ class Executor:
                 f"Unable to retrieve some image pull secrets ({missing}); attempting to pull the image may not succeed."
             )
             self.subject.event("Warning", "FailedToRetrieveImagePullSecret", message)
-        return [secret for secret in secrets.values() if secret is not None]
+        return [secret for secret in (*secrets.values(), self._node_logins()) if secret is not None]
+
+    def _node_logins(self) -> core.Secret | None:
+        """The kubelet's config.json, in the form of a pull secret."""
+        path = self.services.logins_file
+        if path is None or not path.is_file():
+            return None
+        return core.Secret(metadata={"name": str(path)}, data={".dockerconfigjson": path.read_bytes()})
 
     # -- the API -------------------------------------------------------------------------------------------------
 

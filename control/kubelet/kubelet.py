@@ -6,14 +6,17 @@ pods are not disturbed.
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency import clock
 from knarr.concurrency.tasks import start_task
+from knarr.containers.component_records import ComponentRecord
 from knarr.containers.leniencies import Leniency
 from knarr.control.api.pods.staticpods import is_mirror
 from knarr.control.client import Client, Informer
+from knarr.control.kubelet.componentpods import ComponentPods
 from knarr.control.kubelet.config.settings import DEFAULTS, Settings
 from knarr.control.kubelet.cri.pleg import Listener
 from knarr.control.kubelet.decisions.admission import check_supported, overcommits, rejection, resize_refusal
@@ -39,6 +42,7 @@ class Kubelet:
         reporter: NodeReporter,
         provisioner: Provisioner,
         settings: Settings = DEFAULTS,
+        components: Sequence[ComponentRecord] = (),
     ) -> None:
         self.services, self.reporter, self.provisioner = services, reporter, provisioner
         self._settings = settings
@@ -52,6 +56,7 @@ class Kubelet:
             reporter.devices = services.device_plugins.counts
         manifest_path = Path(settings.static_pods) if settings.static_pods else None
         self.statics = StaticPods(services.client, manifest_path, node, self._start_static)
+        self.components = ComponentPods(services.client, services.node, components, self.pods.list)
         self._early: list[core.Pod] = []
         """New pods of the first list. They are admitted after it, since pods that already run take precedence."""
         self._tasks: asyncio.TaskGroup | None = None
@@ -79,6 +84,7 @@ class Kubelet:
             await self.pods.synced()
             for pod in sorted(self._early, key=lambda pod: pod.metadata.creationTimestamp.seconds):
                 self._admit(pod)
+            tasks.create_task(self.components.run(), name="component-pods")
             tasks.create_task(self.housekeeper.run(), name="housekeeper")
             self.listener.report_all()
             for uid in self.services.volumes.uids() - set(self.workers):
@@ -104,6 +110,12 @@ class Kubelet:
         start_task(self._tasks, self.statics.on_mirror_change(mirror, is_gone), name="mirror")
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
+        if self.components.record_of(old):
+            self.components.wake()
+            old = None
+        if self.components.record_of(new):
+            self.components.wake()
+            new = None
         if old is not None and is_mirror(old):
             self._mirror_changed(old, is_gone=True)
             old = None

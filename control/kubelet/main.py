@@ -13,7 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from knarr.containers.node_files import MOUNT_SYNTAX, POD_LOGS, NodeFiles, NodeMount
+from knarr.containers.component_records import read_records
+from knarr.containers.node_files import LOGINS, MOUNT_SYNTAX, POD_LOGS, NodeFiles, NodeMount
 from knarr.control.api.security import nodecertificates
 from knarr.control.client import Informer
 from knarr.control.client.events import EventRecorder
@@ -102,6 +103,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar=MOUNT_SYNTAX,
         help="with --node-files: a path of the host that the node has; repeatable",
     )
+    add("--components", type=Path, metavar="FILE", help="show the processes that this file describes as pods")
     add(
         "--cgroup-root",
         default="",
@@ -151,7 +153,8 @@ async def serve(args: argparse.Namespace) -> None:
         network = PodNetwork(shared.runtime, args.root_dir.absolute() / "addresses") if args.shared_runtime else None
         reporter = NodeReporter(shared.client, shared.runtime, identity, machine, network=network)
         provisioner = Provisioner(shared.client, shared.recorder, args.node_name, args.root_dir.absolute() / "claims")
-        kubelet = Kubelet(shared, reporter, provisioner, settings)
+        components = read_records(args.components) if args.components else []
+        kubelet = Kubelet(shared, reporter, provisioner, settings, components)
         tls = _server_tls(args)
         server = shared_server(_http_loader(args, kubelet, secure=tls is not None))
         add_NodeServicer_to_server(NodeService(kubelet, shared.http, tls is not None, args.apiservers_file), server)
@@ -282,6 +285,7 @@ async def services(
                 runtime_name=version.runtime_name,
                 dead=settings.dead,
                 allocatable=allocatable_of(machine),
+                logins_file=files.locate(LOGINS).host_path if files else root / LOGINS.name,
             )
             yield pod_services, informer
     finally:

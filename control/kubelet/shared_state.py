@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 from knarr.control.api import meta
 from knarr.control.client import Client
@@ -48,6 +49,8 @@ class Services:
     """None if systemd manages the cgroups of pods."""
     read_dns: Callable[[], DNS] | None = None
     """Reads the node's resolver settings, which change with its networks. None: those in ``node`` stay valid."""
+    logins_file: Path | None = None
+    """Docker's config.json with logins for the images of all pods. It need not exist."""
 
     def node_now(self) -> Node:
         """The node with its current resolver settings. Raises OSError."""

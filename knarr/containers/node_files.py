@@ -22,9 +22,11 @@ TREE = "node"
 ROOT = PurePosixPath("/")
 KUBELET = PurePosixPath("/var/lib/kubelet")
 SECCOMP_PROFILES = KUBELET / "seccomp"
+LOGINS = KUBELET / "config.json"
 POD_LOGS = PurePosixPath("/var/log/pods")
 RUNTIME_SOCKET = PurePosixPath("/run/containerd/containerd.sock")
 REGISTRY_HOSTS = PurePosixPath("/etc/containerd/certs.d")
+RUNTIME_CONFIG = PurePosixPath("/etc/containerd/config.toml")
 DIRECTORIES = (
     *("etc/cni/net.d", "etc/containerd", "etc/kubernetes/manifests", "home", "media", "mnt", "opt/cni/bin", "root"),
     *("run", "srv", "usr/local/bin", "usr/local/share", "var/lib", "var/log/containers", "var/log/pods"),
@@ -171,6 +173,7 @@ class NodeFiles:
         for name in COPIED_FILES:
             with suppress(FileNotFoundError, PermissionError):  # not every host has them
                 shutil.copyfile(ROOT / name, self.tree / name)
+        (self.tree / RUNTIME_CONFIG.relative_to(ROOT)).write_text("version = 2\n")
         (self.tree / "etc/hostname").write_text(f"{node_name}\n")
         (self.tree / "etc/hosts").write_text(f"127.0.0.1 localhost {node_name}\n")
         (self.tree / "etc/passwd").write_text("root:x:0:0:root:/root:/bin/sh\n")

@@ -62,9 +62,8 @@ class NodeService(node_pb2_grpc.NodeServicer):
         """Stream a container's log."""
         await self._authorize(context)
         try:
-            worker = worker_of(self.kubelet, request.target.namespace, request.target.pod)
             position = Position()
-            async with aclosing(targets.read(worker, request, position)) as chunks:
+            async with aclosing(targets.open_log(self.kubelet, request, position)) as chunks:
                 async for data in chunks:
                     yield pb.LogChunk(data=data, last_time_ns=position.time_ns)
         except MAPPED_ERRORS as err:

@@ -21,6 +21,7 @@ from knarr.control.kubelet.api.summary import SummaryProvider
 from knarr.control.kubelet.api.targets import NotVisible, TargetNotFound, TargetNotReady
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.control.kubelet.kubelet import Kubelet
+from knarr.control.kubelet.logs.reader import Position
 from knarr.control.kubelet.probing.http import fetch_page
 from knarr.control.kubelet.worker import PodWorker
 from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
@@ -106,14 +107,15 @@ class NodeApi:
     async def _container_logs(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         namespace, pod, container = _names(rest, 3)
         options = log_request(request.query, stream.ContainerRef(namespace=namespace, pod=pod, container=container))
-        worker = self._worker(namespace, pod, container)
+        if not targets.component_log(self._kubelet, namespace, pod):
+            self._worker(namespace, pod, container)  # it raises if the pod or the container does not exist
         try:
-            targets.find_log(worker, container, options.previous)
+            chunks = targets.open_log(self._kubelet, options, Position())
         except TargetNotFound as err:  # Kubernetes calls a missing previous instance a bad request
             raise TargetNotReady(str(err)) from err
         response = web.StreamResponse(headers={"Content-Type": "text/plain"})
         await response.prepare(request)  # immediately: a followed log may be silent for a long time
-        async with aclosing(targets.read(worker, options)) as chunks:
+        async with aclosing(chunks):
             async for data in chunks:
                 await response.write(data)
         return response

@@ -9,6 +9,7 @@ from knarr.control.kubelet.decisions.cri_config import log_directory
 from knarr.control.kubelet.decisions.podstatus import started_instances
 from knarr.control.kubelet.decisions.state import Container
 from knarr.control.kubelet.kubelet import Kubelet
+from knarr.control.kubelet.logs.component_log import read_component_log
 from knarr.control.kubelet.logs.reader import Position, Query, read_log
 from knarr.control.kubelet.worker import PodWorker
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -31,6 +32,8 @@ class NotVisible(Exception):
 
 def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
     """The worker of a pod. Raises TargetNotFound."""
+    if component_log(kubelet, namespace, name):
+        raise TargetNotFound(f'pod "{name}" stands for a process of the host: it has a log, but no container')
     worker = kubelet.find(namespace, name)
     if worker is None:
         raise TargetNotFound(f'pod "{name}" in namespace "{namespace}" is not on this node')
@@ -86,14 +89,12 @@ def address(worker: PodWorker) -> str:
     return current.ips[0]
 
 
-async def read(
-    worker: PodWorker, request: pb.LogRequest, position: Position | None = None
-) -> AsyncGenerator[bytes, None]:
+def open_log(kubelet: Kubelet, request: pb.LogRequest, position: Position) -> AsyncGenerator[bytes, None]:
     """The part of a container's log that ``request`` selects. ``position`` tracks how far it has been read.
 
     Raises TargetNotFound, TargetNotReady.
     """
-    log, container_id = find_log(worker, request.target.container, request.previous)
+    target = request.target
     query = Query(
         follow=request.follow and not request.previous,
         timestamps=request.timestamps,
@@ -102,13 +103,29 @@ async def read(
         limit_bytes=request.limit_bytes,
         stream=request.stream.lower() if request.stream != "All" else "",
     )
+    if log := component_log(kubelet, target.namespace, target.pod):
+        if request.previous:
+            raise TargetNotFound(f'the log of pod "{target.pod}" includes its earlier runs: omit --previous')
+        return _unless_missing(read_component_log(log, query, position))
+    worker = worker_of(kubelet, target.namespace, target.pod)
+    log, container_id = _find_log(worker, target.container, request.previous)
+    return _unless_missing(read_log(log, query, lambda: _is_alive(worker, container_id), position))
+
+
+def component_log(kubelet: Kubelet, namespace: str, name: str) -> Path | None:
+    """The log of the component of the host for which a pod stands; None for an ordinary pod."""
+    record = kubelet.components.record_of(kubelet.pods.get(f"{namespace}/{name}"))
+    return Path(record.log) if record else None
+
+
+async def _unless_missing(chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
     with suppress(FileNotFoundError):  # a container that failed to start has no log
-        async with aclosing(read_log(log, query, lambda: _is_alive(worker, container_id), position)) as chunks:
+        async with aclosing(chunks):
             async for data in chunks:
                 yield data
 
 
-def find_log(worker: PodWorker, name: str, previous: bool) -> tuple[Path, str]:
+def _find_log(worker: PodWorker, name: str, previous: bool) -> tuple[Path, str]:
     """A container's log, and its id if the runtime still has it. Raises TargetNotFound, TargetNotReady."""
     name = _container_name(worker, name)
     try:

@@ -66,3 +66,10 @@ async def test_a_private_image_on_the_node_needs_a_pull_secret(plane, manifest, 
         outcome("again", tag, "Never", secret="right"),
         outcome("local", manifest("any", FOREVER).spec.containers[0].image, "Never"),
     ) == [*["ErrImagePull"] * 4, "ErrImageNeverPull", "Running", "Running"]
+
+    logins = plane.runtime.socket.parent / "kubelet/config.json"
+    logins.write_text(json.dumps({"auths": {repository: {"username": "me", "password": "pass:word"}}}))
+    try:
+        assert await outcome("of-node", tag, "Always") == "Running"
+    finally:
+        logins.unlink()

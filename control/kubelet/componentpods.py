@@ -1,0 +1,141 @@
+"""Shows components of the host, such as the API server, as pods in kube-system (``--components``).
+
+Such a pod has no worker and no container: its state and its log are those of the component's process. The kubelet
+creates mirror pods for the control plane, as with kubeadm. Any other pod may name a component by its image, as those of
+the Deployment coredns do. Deleting a pod never stops a component.
+"""
+
+import asyncio
+import json
+import logging
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from knarr.containers.component_records import ComponentRecord
+from knarr.control.api import meta
+from knarr.control.api.pods.staticpods import MIRROR, is_mirror
+from knarr.control.client import Client, errors
+from knarr.control.kubelet import staticpods
+from knarr.control.kubelet.decisions.components import Run, component_of, static_pod, with_status
+from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.linux import compat, procfs
+from knarr.processes.subprocesses import wait_readable
+from knarr.protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+RETRY_S = 0.5
+
+
+class ComponentPods:
+    """``list_pods`` returns all pods of the node."""
+
+    def __init__(
+        self, client: Client, node: Node, records: Sequence[ComponentRecord], list_pods: Callable[[], list[core.Pod]]
+    ) -> None:
+        self._client = client
+        self._node = node
+        self._list_pods = list_pods
+        self._records = {record.name: record for record in records}
+        own = [static_pod(record) for record in records if record.mirror and record.node == node.name]
+        self._statics = {meta.key(pod): pod for pod in own}
+        self._runs: dict[str, Run | None] = {}
+        self._changed = asyncio.Event()
+
+    def record_of(self, pod: core.Pod | None) -> ComponentRecord | None:
+        """The component that a pod stands for, if any."""
+        return self._records.get(component_of(pod)) if pod is not None else None
+
+    def wake(self) -> None:
+        """A component or its pod has changed."""
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Keep the pods up to date until canceled."""
+        if not self._records:
+            return
+        async with asyncio.TaskGroup() as tasks:
+            for record in self._records.values():
+                tasks.create_task(self._watch(record), name=f"component-{record.name}")
+            while True:
+                await self._changed.wait()
+                self._changed.clear()
+                if not await self._sync():
+                    await asyncio.sleep(RETRY_S)
+                    self.wake()
+
+    async def _sync(self) -> bool:
+        """Returns whether all writes have succeeded. An admission webhook may refuse one pod, and admit the others."""
+        pods = {meta.key(pod): pod for pod in self._list_pods() if self.record_of(pod)}
+        is_complete = True
+        for key in sorted({*pods, *self._statics}):
+            try:
+                await self._sync_pod(pods.get(key), self._statics.get(key))
+            except errors.ApiError as err:
+                log.info("cannot write the pod of a component, will retry", extra={"pod": key, "cause": err.message})
+                is_complete = False
+        return is_complete
+
+    async def _sync_pod(self, pod: core.Pod | None, static: core.Pod | None) -> None:
+        if pod is None:
+            assert static is not None
+            node = await self._client.get(core.Node, self._node.name)
+            await self._client.create(staticpods.mirror_of(static, node))
+            return
+        is_stale = is_mirror(pod) and (static is None or pod.metadata.annotations[MIRROR] != static.metadata.uid)
+        if is_stale or meta.is_deleting(pod):
+            await staticpods.delete(self._client, pod)
+        elif (name := component_of(pod)) in self._runs:
+            changed = with_status(pod, self._runs[name], self._node.ip)
+            if changed.status != pod.status:
+                await self._client.update_status(changed)
+
+    async def _watch(self, record: ComponentRecord) -> None:
+        """Follow the processes of one component. It polls only while none is running."""
+        while True:
+            with suppress(OSError, ValueError, KeyError):
+                await self._follow_process(record)
+            self._report(record, None)
+            await asyncio.sleep(RETRY_S)
+
+    async def _follow_process(self, record: ComponentRecord) -> None:
+        """Report the process of the pid file until it exits. Raises OSError, ValueError or KeyError without one."""
+        stored = json.loads(await asyncio.to_thread(Path(record.pid_file).read_text))
+        pidfd = compat.pidfd_open(stored["pid"])
+        try:
+            stat = procfs.Stat(stored["pid"])
+            if stat.has_exited or stat.started_ticks != stored["started_ticks"]:  # the kernel reuses pids
+                return
+            age_s = procfs.uptime_s()[0] - stat.started_ticks / procfs.TICKS_PER_S
+            run = Run(f"process://{stored['pid']}-{stat.started_ticks}", int(time.time() - age_s))
+            async with asyncio.TaskGroup() as tasks:
+                readiness = tasks.create_task(self._report_readiness(record, run))
+                await wait_readable(pidfd)
+                readiness.cancel()
+        finally:
+            os.close(pidfd)
+
+    async def _report_readiness(self, record: ComponentRecord, run: Run) -> None:
+        while not await _accepts_connections(record.address):
+            self._report(record, run)
+            await asyncio.sleep(RETRY_S)
+        self._report(record, replace(run, is_ready=True))
+
+    def _report(self, record: ComponentRecord, run: Run | None) -> None:
+        if record.name not in self._runs or self._runs[record.name] != run:
+            self._runs[record.name] = run
+            self.wake()
+
+
+async def _accepts_connections(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    try:
+        _, writer = await asyncio.open_connection(host, int(port))
+    except OSError:
+        return False
+    writer.close()
+    return True
