@@ -351,6 +351,12 @@ class ServiceWatch:
         pods = next((site.pods for site in self._sites if site.pods), "")
         return host_access.host_address(source_address(str(ip_network(pods)[-2])) if pods and ":" not in pods else "")
 
+    def node_address(self, name: str) -> str:
+        """See ``dns.records.Directory``."""
+        if self._node_networks is None:
+            return ""
+        return next((site.address for site in self._sites if site.node == name), "")
+
     def route_address(self, name: str) -> str:
         """The cluster IP at which an Ingress or a Gateway serves this hostname; empty if none does."""
         return most_specific(self._ingresses.hostnames, name) or ""

@@ -44,6 +44,9 @@ class Directory(Protocol):
     def host_address(self) -> str:
         """The IPv4 address at which this node's pods reach its host; empty if there is none."""
 
+    def node_address(self, name: str) -> str:
+        """The address of the node with this name, if it has its own network, as those of kind do; else empty."""
+
     def route_address(self, name: str) -> str:
         """The cluster IP at which an Ingress or a Gateway serves this hostname; empty if none does."""
 
@@ -62,6 +65,8 @@ def resolve(name: str, kind: int, zone: str, directory: Directory) -> LookupResu
     if name.endswith(REVERSE):
         return _reverse(name, kind, zone, directory)
     if name in HOST_NAMES and (address := directory.host_address()):
+        return LookupResult(_addresses(name, kind, [address]))
+    if address := directory.node_address(name):
         return LookupResult(_addresses(name, kind, [address]))
     if name != zone and not name.endswith(f".{zone}"):
         return None

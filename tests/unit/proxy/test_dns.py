@@ -63,6 +63,9 @@ class Cluster:
     def host_address(self) -> str:
         return "10.244.0.1"
 
+    def node_address(self, name: str) -> str:
+        return "10.244.1.254" if name == "kind-worker" else ""
+
     def route_address(self, name: str) -> str:
         return "10.96.0.80" if name in ("login.test", "localhost", f"web.default.svc.{ZONE}") else ""
 
@@ -107,6 +110,7 @@ def lookup(name: str, kind: str = "A") -> list[str] | str | None:
         ("web.default.svc.cluster.local", "A", ["10.96.0.7"]),
         ("host.knarr.internal", "A", ["10.244.0.1"]),
         ("host.docker.internal", "AAAA", []),
+        ("kind-worker", "A", ["10.244.1.254"]),
         ("web.default.svc.cluster.local", "AAAA", []),
         ("web.other.svc.cluster.local", "A", "no such name"),
         ("db.default.svc.cluster.local", "A", ["10.244.0.5", "10.244.0.6"]),
