@@ -40,6 +40,12 @@ def parser() -> argparse.ArgumentParser:
     )
     flags.add_argument("--certs-dir", type=Path, metavar="DIR", help="another certs.d directory, which is read first")
     flags.add_argument(
+        "--registry-containers",
+        type=Path,
+        metavar="SOCKET",
+        help="a Docker daemon whose containers are reached by their names, as registries",
+    )
+    flags.add_argument(
         "--cni-conf-dir",
         type=Path,
         metavar="DIR",

@@ -74,6 +74,7 @@ class Config:
     listen: str = "unix:///run/knarr/cri.sock"
     registries: Path | None = None
     certs_dir: Path | None = None
+    registry_containers: Path | None = None
     cni_conf_dir: Path | None = None
     cni_bin_dir: Path = Path("/opt/cni/bin")
     pod_cidr: str = "10.244.0.0/24"
@@ -124,7 +125,7 @@ async def serve(config: Config) -> None:
         stack.callback(records.close)
         network = make_network(config)
         stack.push_async_callback(network.aclose)
-        opened = open_images(config.root / "images", config.registries, certs_dir=config.certs_dir)
+        opened = open_images(config.root / "images", config.registries, config.certs_dir, config.registry_containers)
         images = await stack.enter_async_context(opened)
         images.builder.cache_limit.bytes_max = config.build_cache_max_size
         images.store.make_room = functools.partial(make_room, config.root)

@@ -38,17 +38,17 @@ class ImageSubsystem:
 
 @asynccontextmanager
 async def open_images(
-    root: Path, registries: Path | None = None, certs_dir: Path | None = None
+    root: Path, registries: Path | None = None, certs_dir: Path | None = None, docker_socket: Path | None = None
 ) -> AsyncIterator[ImageSubsystem]:
     """Open the image store below ``root`` and the objects that use it, for the duration of the block.
 
-    ``registries`` and ``certs_dir`` are the runtime's flags. Raises RegistriesFileError, OSError, ValueError.
+    The other arguments are the runtime's flags. Raises RegistriesFileError, OSError, ValueError.
     """
     hosts = load_registries(registries)
     if certs_dir is not None:
         hosts = replace(hosts, directories=(certs_dir, *hosts.directories))
     store = await in_thread(ImageStore, root)
-    async with Session() as session:
+    async with Session(docker_socket) as session:
         puller = Puller(store, hosts, session)
         builder = Builder(store, puller.pull_base, session)
         yield ImageSubsystem(store, puller, Pusher(store, hosts, session), builder, WorkloadImages(store))

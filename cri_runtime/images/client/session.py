@@ -12,11 +12,13 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from http import HTTPStatus
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
-from urllib.parse import quote, urljoin, urlsplit
+from urllib.parse import SplitResult, quote, urljoin, urlsplit
 
 from knarr.cri_runtime.images.client.bodies import IDENTITY_ENCODING
 from knarr.cri_runtime.images.client.challenges import Challenge
+from knarr.cri_runtime.images.client.container_names import find_container
 from knarr.cri_runtime.images.client.trust import system_context
 from knarr.cri_runtime.images.errors import RegistryError, RegistryUnavailable
 from knarr.linux.constants import CLOCK_BOOTTIME
@@ -47,9 +49,13 @@ class Token(NamedTuple):
 
 
 class Session:
-    """HTTP connections, shared by all registries. Close it, or use it as a context manager."""
+    """HTTP connections, shared by all registries. Close it, or use it as a context manager.
 
-    def __init__(self) -> None:
+    With ``docker_socket``, a host name without a dot may be that of a container of this daemon.
+    """
+
+    def __init__(self, docker_socket: Path | None = None) -> None:
+        self._docker_socket = docker_socket
         self._tokens: dict[tuple[str, str, str], tuple[Token, float]] = {}
         self.schemes: dict[str, str] = {}
         """The detected scheme by ``host[:port]``, for hosts whose settings do not determine it."""
@@ -144,7 +150,12 @@ class Session:
         """Send one request. aiohttp quotes the URL of a proxy in its errors, so it gets the login as a header."""
         import aiohttp
 
-        proxy, login = _proxy(url)
+        parts = urlsplit(url)
+        server_name = None
+        if address := await self._find_container(parts):
+            headers = {"Host": parts.netloc, **headers}
+            server_name = parts.hostname if parts.scheme == "https" else None
+        proxy, login = ("", None) if address else _proxy(url)
         is_tunneled = url.startswith("https:")
         proxy_headers = {"Proxy-Authorization": login.basic} if login else {}
         if any("\n" in value or "\r" in value for value in headers.values()):
@@ -153,7 +164,8 @@ class Session:
         try:
             response = await client.request(
                 method,
-                verbatim_url(url),
+                verbatim_url(url.replace(f"//{parts.netloc}", f"//{address}", 1) if address else url),
+                server_hostname=server_name,
                 headers=headers if is_tunneled else headers | proxy_headers,
                 data=data,
                 ssl=trust,
@@ -167,6 +179,13 @@ class Session:
             response.close()
             raise _proxy_refusal(url, proxy, login, response.status)
         return response
+
+    async def _find_container(self, url: SplitResult) -> str:
+        name = url.hostname or ""
+        if self._docker_socket is None or name == "localhost" or "." in name or ":" in name:
+            return ""
+        default_port = 443 if url.scheme == "https" else 80
+        return await find_container(self._docker_socket, name, url.port or default_port)
 
     def token(self, key: tuple[str, str, str]) -> Token | None:
         """The cached token for ``key``; None if there is none, or if it has expired."""
