@@ -14,6 +14,7 @@ from knarr.ctl.local.membership.worker_certificates import renew_worker
 from knarr.ctl.local.state import pki
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.kubeadm_files import write_kubeadm_files
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import read_settings
 
@@ -32,6 +33,7 @@ def renew_certificates(layout: Layout) -> None:
             return
         pki.check_authorities(layout.pki, settings)
         pki.ensure_pki(layout.pki, settings)
+        write_kubeadm_files(cluster)
     except OSError as err:
         raise LocalClusterError(str(err)) from err
     if problems := renew_logins(cluster):

@@ -54,6 +54,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, apiserver, components, runtime, store
 from knarr.ctl.local.state.encryption import write_encryption
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
+from knarr.ctl.local.state.kubeadm_files import write_kubeadm_files
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.local_https import link_local_ca
 from knarr.ctl.local.state.lock import exclusive
@@ -311,6 +312,7 @@ def _ensure_keys(cluster: LocalCluster, report: Reporter, overdue: Set[Path], is
         wireguard.ensure_key(layout.wireguard_key)
     if settings.tokens:
         ensure_key(layout.signing_key, is_rsa=settings.control_plane.is_upstream)  # as with kubeadm
+    write_kubeadm_files(cluster)
     if settings.encrypt is not None and is_starting:  # a running apiserver keeps the order that it has read
         write_encryption(layout.encryption, settings.encrypt)
 

@@ -1,7 +1,10 @@
 """Scripts that were written for kind, with and without root. Each host has its own network and mount namespaces."""
 
 import json
+import os
+import re
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -13,7 +16,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(600),
     pytest.mark.random_order(disabled=True),
-    pytest.mark.needs("newuidmap", "docker", "busybox", "curl"),
+    pytest.mark.needs("newuidmap", "docker", "busybox", "curl", "openssl"),
 ]
 
 CONFIG = """\
@@ -159,7 +162,6 @@ def test_docker_exec_and_cp_reach_the_files_of_a_node(host):
         docker exec -e WORD=variable kind-worker sh -c 'echo $WORD $(hostname); cat /mnt/given/file'
         docker exec kind-worker touch /usr/bin/new 2>/dev/null || echo read-only $?
         docker exec kind-worker crictl images -q | wc -l
-        docker network connect kind registry
         docker exec other true 2>&1 | grep -c 'No such container'
     """
     assert host.sh(script).splitlines() == ["given", "piped", "variable kind-worker", "given", "read-only 1", "1", "1"]
@@ -180,6 +182,102 @@ def test_only_mapped_ports_are_published_and_a_host_port_precedes_the_built_in_i
     for port in (80, 20080, *ingress_ports):
         assert host.get(f"{ADDRESS}:{port}") == "", port
     assert host.sh("kubectl get ingress web -o jsonpath='{.spec.ingressClassName}'") == ""
+
+
+def test_components_are_pods_with_their_state_and_their_logs(host):
+    host.sh("kubectl -n kube-system rollout status deployment/coredns; kubectl -n kube-system rollout status ds")
+    host.sh("kubectl -n kube-system wait pod --all --for=condition=Ready --timeout=120s")
+    pods = json.loads(host.sh("kubectl -n kube-system get pods -o json"))["items"]
+    assert sorted((pod["spec"]["containers"][0]["name"], pod["spec"]["nodeName"]) for pod in pods) == [
+        *((name, "kind-control-plane") for name in ("coredns", "etcd", "kube-apiserver", "kube-controller-manager")),
+        ("kube-proxy", "kind-control-plane"),
+        ("kube-proxy", "kind-worker"),
+        ("kube-scheduler", "kind-control-plane"),
+    ]
+    scheduler = "-n kube-system pod/kube-scheduler-kind-control-plane"
+    state = host.home / "clusters/kind"
+    first_line = (state / "logs/scheduler.log").read_text().splitlines()[0]
+    assert host.sh(f"kubectl logs {scheduler}").splitlines()[0] == first_line
+    assert "cluster DNS is up" in host.sh("kubectl -n kube-system logs deployment/coredns")
+    assert "stands for a process" in host.shell(f"kubectl exec {scheduler} -- true", check=False).stderr
+
+    pid = json.loads((state / "run/scheduler.pid").read_text())["pid"]
+    assert b"scheduler" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    os.kill(pid, signal.SIGKILL)
+    host.sh(f"kubectl wait {scheduler} --for=jsonpath={{.status.containerStatuses[0].restartCount}}=1 --timeout=120s")
+    host.sh(f"kubectl wait {scheduler} --for=condition=Ready --timeout=120s")
+    uid = host.sh(f"kubectl get {scheduler} -o jsonpath={{.metadata.uid}}; kubectl delete {scheduler} >/dev/null")
+    until(lambda: host.sh(f"kubectl get {scheduler} --ignore-not-found -o jsonpath={{.metadata.uid}}") not in ("", uid))
+
+
+def test_an_edit_of_coredns_gets_a_warning_and_its_rollout_ends(host):
+    system = "kubectl -n kube-system"
+    assert host.shell(f"{system} label configmap coredns a=b").stderr == ""
+    for change in (
+        """patch configmap coredns -p '{"data": {"Corefile": "."}}'""",
+        "scale deployment coredns --replicas=2",
+        "rollout restart deployment/coredns",
+        "delete configmap kube-proxy",
+    ):
+        assert "this change has no effect" in host.shell(f"{system} {change}").stderr, change
+    host.sh(f"{system} rollout status deployment/coredns --timeout=120s")
+
+
+def test_nodes_have_names_addresses_and_kubeadms_files(host):
+    address = host.sh("kubectl get node kind-worker -o jsonpath='{.status.addresses[0].address}'")
+    assert address in host.output_of("resolve", "worker", "busybox nslookup -type=a kind-worker.", [])
+    script = """
+        docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' kind-worker
+        docker port kind-control-plane 80
+        docker network inspect kind -f '{{len .IPAM.Config}}'
+        docker cp kind-control-plane:/etc/kubernetes/admin.conf admin.conf
+        kubectl --kubeconfig admin.conf get node kind-worker -o name
+        docker exec kind-worker sh -c 'cd /etc/kubernetes; find . -type f | sort | xargs'
+        docker exec kind-worker ctr -n k8s.io images tag docker.io/library/box:1 example.test/box:2
+        docker exec kind-worker ctr -n k8s.io images list -q | sort | xargs
+    """
+    assert host.sh(script).splitlines() == [
+        *(address, "0.0.0.0:8080", "1", "node/kind-worker", "./kubelet.conf ./pki/ca.crt"),
+        "docker.io/library/box:1 example.test/box:2",
+    ]
+    public = host.sh("docker exec kind-control-plane cat /etc/kubernetes/pki/sa.pub")
+    assert public == host.sh("docker exec kind-control-plane openssl pkey -pubout -in /etc/kubernetes/pki/sa.key")
+
+
+@pytest.mark.needs("kind")
+def test_kind_itself_finds_the_nodes_and_their_kubeconfig(host):
+    real = shutil.which("kind")
+    assert host.sh(f"{real} get clusters; {real} get nodes").split() == ["kind", "kind-control-plane", "kind-worker"]
+    assert host.sh(f"{real} get kubeconfig >real.conf; kubectl --kubeconfig real.conf get ns/default -o name")
+
+
+REGISTRY = """
+    mkdir -p saved www/v2/app/manifests www/v2/app/blobs; docker save box:1 | tar -x -C saved; echo >www/v2/index.html
+    for blob in saved/blobs/sha256/*; do cp $blob www/v2/app/blobs/sha256:${blob##*/}; done
+    cp www/v2/app/blobs/$(grep -o 'sha256:[0-9a-f]*' saved/index.json | head -n 1) www/v2/app/manifests/1
+    docker run -d --name mirror -p 127.0.0.1:5011:5000 -v $PWD/www:/www box:1 busybox httpd -f -p 5000 -h /www
+    docker network connect kind mirror
+"""
+
+
+def test_a_registry_is_reached_by_its_containers_name_and_a_restart_applies_its_settings(host):
+    host.sh(REGISTRY)
+    try:
+        host.wait_for_response("127.0.0.1:5011/v2/app/manifests/1", (host.home / "www/v2/app/manifests/1").read_text())
+        hosts_file = "mkdir -p /etc/containerd/certs.d/a.test; cat >/etc/containerd/certs.d/a.test/hosts.toml"
+        host.sh(f"docker exec -i kind-worker sh -c '{hosts_file}'", input='[host."http://mirror:5000"]')
+        host.sh("docker exec kind-worker crictl pull a.test/app:1")
+
+        mirror = '[plugins."io.containerd.grpc.v1.cri".registry.mirrors."b.test"]\nendpoint = ["http://mirror:5000"]\n'
+        restart = "cat >>/etc/containerd/config.toml; systemctl daemon-reload; systemctl restart containerd kubelet"
+        pid_file = host.home / "clusters/kind/run/kubelet-2.pid"
+        kubelet = pid_file.read_text()
+        host.sh(f"docker exec -i kind-worker sh -ec '{restart}'", input=mirror)
+        host.sh("docker exec kind-worker crictl pull b.test/app:1")
+        assert pid_file.read_text() != kubelet
+        assert "ctl env --docker" in host.shell("docker exec kind-worker systemctl stop kubelet", check=False).stderr
+    finally:
+        host.sh("docker rm -f mirror")
 
 
 def test_logs_are_exported(host):
@@ -209,6 +307,7 @@ def test_a_cluster_that_cannot_start_is_removed(host):
     failed = host.shell("kind create cluster --config -", input=SECOND.replace("8081", "8080"), check=False)
     assert failed.returncode == 1
     assert "8080" in failed.stderr
+    assert "extraPortMappings" in failed.stderr and "--port-offset" not in failed.stderr
     assert [path.name for path in (host.home / "clusters").iterdir()] == ["kind"]
 
 
@@ -222,10 +321,23 @@ def test_a_node_image_selects_kubernetes_whose_flags_may_name_files_of_the_node(
     patch = {
         "kind": "ClusterConfiguration",
         "apiServer": {
-            "extraArgs": {"audit-policy-file": "/policies/all.yaml", "audit-log-path": "/var/log/kubernetes/audit.log"},
+            "extraArgs": {
+                "audit-policy-file": "/policies/all.yaml",
+                "audit-log-path": "/var/log/kubernetes/audit.log",
+                "client-ca-file": "/etc/kubernetes/pki/ca.crt",
+                "service-account-key-file": "/etc/kubernetes/pki/sa.pub",
+                "service-account-signing-key-file": "/etc/kubernetes/pki/sa.key",
+            },
             "extraVolumes": [{"name": "policies", "hostPath": "/etc/audit", "mountPath": "/policies"}],
         },
+        "scheduler": {"extraArgs": {"config": "/etc/audit/scheduler.yaml"}},
     }
+    scheduler = {
+        "apiVersion": "kubescheduler.config.k8s.io/v1",
+        "kind": "KubeSchedulerConfiguration",
+        "clientConnection": {"kubeconfig": "/etc/kubernetes/scheduler.conf"},
+    }
+    host.sh("cat >scheduler.yaml", input=json.dumps(scheduler))
     node = {
         "kubeadmConfigPatches": [json.dumps(patch)],
         "extraMounts": [{"hostPath": ".", "containerPath": "/etc/audit"}],
@@ -237,9 +349,15 @@ def test_a_node_image_selects_kubernetes_whose_flags_may_name_files_of_the_node(
         printf '%s\\n' 'apiVersion: audit.k8s.io/v1' 'kind: Policy' 'rules: [level: Metadata]' >all.yaml
         kind create cluster --name real --image kindest/node:{version} --config - 2>&1
         kubectl version
+        kubectl -n kube-system wait pod --all --for=condition=Ready --timeout=120s
+        kubectl -n kube-system logs kube-apiserver-real-control-plane --since=1h --timestamps | head -n 3
+        until kubectl -n kube-system delete configmap coredns --dry-run=server 2>&1 | grep 'no effect'; do :; done
         docker exec real-control-plane grep -c -m1 '"kind":"Event"' /var/log/kubernetes/audit.log
     """
     output = host.sh(script, input=json.dumps(config))
     assert f"Control plane: Kubernetes {version[1:]}, because of the image" in output
     assert f"Server Version: {version}" in output
+    assert "WARNING" not in output
+    assert "pod/knarr-addons-real-control-plane condition met" in output
+    assert re.search(r"^\S+Z [IW]\d{4} ", output, re.MULTILINE)
     assert output.endswith("\n1")

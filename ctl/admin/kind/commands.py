@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import Any
 
 from knarr.ctl.admin.clusters import is_running
+from knarr.ctl.admin.kind.real_kind import REAL_KIND
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError, Failure, explain
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
-from knarr.ctl.lib.parsing.parser import HelpRequested
+from knarr.ctl.lib.parsing.parser import HelpRequested, read
 from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import nodes
@@ -331,8 +332,35 @@ def _without_command(context: Context, version: bool, **options: object) -> None
     cli.echo(f"kind version {KIND_VERSION}+knarr")
 
 
-def _group(text: str, *commands: cli.Command) -> cli.Group:
-    return cli.Group(text, {command.name: command for command in commands}, parameters=(QUIET, VERBOSITY), begin=_begin)
+@_command("help")
+def help_command(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metavar="[COMMAND...]")) -> None:
+    """Print the help of a command."""
+    read(cli.Group("", {"kind": kind}), ["kind", *words, "--help"], Context)
+
+
+@_command("node-image")
+@cli.option("--image", metavar="NAME", help="The name of the image.")
+@cli.option("--base-image", metavar="NAME", help="The image to build on.")
+@cli.option("--type", metavar="TYPE", help="The type of SOURCE.")
+@cli.option("--arch", metavar="ARCH", help="The architecture of the image.")
+def build_node_image(
+    context: Context, source: str = cli.argument(default="", metavar="[SOURCE]"), **options: object
+) -> None:
+    """Not supported: knarr's nodes have no image."""
+    raise CtlError(f"'kind build' is not supported, because knarr's nodes have no image.\n{REAL_KIND}")
+
+
+def _group(name: str, text: str, *commands: cli.Command) -> cli.Group:
+    @cli.command()
+    @QUIET
+    @VERBOSITY
+    def without_command(context: Context, **options: object) -> None:
+        names = ", ".join(command.name for command in commands)
+        _info(f"ERROR: Subcommand is required: 'kind {name}' has {names}")
+        raise Failure(1)
+
+    by_name: dict[str, cli.Command | cli.Group | str] = {command.name: command for command in commands}
+    return cli.Group(text, by_name, default_command=without_command, begin=_begin)
 
 
 kind = cli.Group(
@@ -341,12 +369,14 @@ kind = cli.Group(
     Start with 'ctl kind create cluster'. After eval "$(ctl env --kind)", scripts that call kind run these commands.
     """,
     {
-        "create": _group("Create a cluster.", create_cluster),
-        "delete": _group("Delete clusters.", delete_cluster, delete_clusters),
-        "get": _group("List clusters or nodes, or print a kubeconfig.", get_clusters, get_nodes, get_kubeconfig),
-        "export": _group("Export a kubeconfig or logs.", export_kubeconfig, export_logs),
-        "load": _group("Load images into nodes.", load_docker_image, load_image_archive),
+        "create": _group("create", "Create a cluster.", create_cluster),
+        "delete": _group("delete", "Delete clusters.", delete_cluster, delete_clusters),
+        "get": _group("get", "List clusters or nodes, or print a kubeconfig.", get_clusters, get_nodes, get_kubeconfig),
+        "export": _group("export", "Export a kubeconfig or logs.", export_kubeconfig, export_logs),
+        "load": _group("load", "Load images into nodes.", load_docker_image, load_image_archive),
+        "build": _group("build", "Not supported: use the real kind.", build_node_image),
         "version": version,
+        "help": help_command,
     },
     default_command=_without_command,
     begin=_begin,

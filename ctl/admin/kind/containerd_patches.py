@@ -1,16 +1,15 @@
-"""Translates the registry settings of ``containerdConfigPatches`` into a ``registries.toml``. Pure."""
+"""Translates the registry settings of containerd's configuration into a ``registries.toml``. Pure."""
 
 import base64
 import json
 import tomllib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
 from knarr.containers.node_files import REGISTRY_HOSTS
 from knarr.ctl.admin.kind.kubeadm_patches import remaining_keys
 from knarr.ctl.lib.errors import CtlError
-from knarr.network.http_proxy import is_loopback
 
 PLUGINS = ("io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images")
 HOST_ALIASES = ("host.docker.internal", "host.containers.internal")
@@ -20,29 +19,26 @@ TLS_FILES = {"ca_file": "ca", "cert_file": "cert", "key_file": "key"}
 class Registries:
     """Collects the tables of the file, and warnings.
 
-    ``find_container`` returns the address at which the host reaches a port of a Docker container, or "".
-    ``host_path`` returns where a path of the first node is on the host.
+    ``host_path`` returns where a path of the node is on the host. ``tables`` are those that the file already has.
     """
 
-    def __init__(self, find_container: Callable[[str, int], str], host_path: Callable[[str], str]) -> None:
-        self._find_container, self._host_path = find_container, host_path
-        self._tables: dict[str, dict[str, Any]] = {}
+    def __init__(self, host_path: Callable[[str], str], tables: Mapping[str, dict[str, Any]] | None = None) -> None:
+        self._host_path = host_path
+        self._tables = dict(tables or {})
         self.warnings: list[str] = []
 
-    def read(self, patches: Sequence[str]) -> None:
-        """Add the settings of the patches. Raises CtlError."""
-        for index, text in enumerate(patches):
-            key = f"containerdConfigPatches[{index}]"
-            try:
-                body = tomllib.loads(text)
-                body.pop("version", None)
-                for plugin in PLUGINS:
-                    self._take(key, body.get("plugins", {}).get(plugin, {}).get("registry", {}))
-            except ValueError as err:
-                raise CtlError(f"{key} is not valid: {err}") from err
-            except (AttributeError, TypeError) as err:
-                raise CtlError(f"{key} is not valid: a setting of a registry has the wrong type") from err
-            self.warnings += [f"{key}: {path} has no effect: the runtime is knarr's" for path in remaining_keys(body)]
+    def read(self, key: str, text: str) -> None:
+        """Add the settings of a patch or a file, whose name in messages is ``key``. Raises CtlError."""
+        try:
+            body = tomllib.loads(text)
+            body.pop("version", None)
+            for plugin in PLUGINS:
+                self._take(body.get("plugins", {}).get(plugin, {}).get("registry", {}))
+        except ValueError as err:
+            raise CtlError(f"{key} is not valid: {err}") from err
+        except (AttributeError, TypeError) as err:
+            raise CtlError(f"{key} is not valid: a setting of a registry has the wrong type") from err
+        self.warnings += [f"{key}: {path} has no effect: the runtime is knarr's" for path in remaining_keys(body)]
 
     def render(self) -> str:
         """The text of the file; empty if it would have no settings."""
@@ -53,18 +49,20 @@ class Registries:
                 lines += [f"{name} = {_toml(value)}\n" for name, value in table.items()]
         return "".join(lines)
 
-    def _take(self, key: str, registry: dict[str, Any]) -> None:
+    def _take(self, registry: dict[str, Any]) -> None:
         if registry.get("config_path", "").rstrip("/") in ("", str(REGISTRY_HOSTS)):
             registry.pop("config_path", None)
         for name, mirror in registry.get("mirrors", {}).items():
             if name == "*":
                 continue
             endpoints = mirror.pop("endpoint", [])
-            if urls := list(self._mirrors(key, name, endpoints)):
-                self._tables.setdefault(name, {})["mirrors"] = urls
+            if not isinstance(endpoints, list):
+                raise ValueError(f"the endpoint of {name} must be a list")
+            if endpoints:
+                self._tables.setdefault(name, {})["mirrors"] = [_mirror_url(endpoint) for endpoint in endpoints]
         for name, config in registry.get("configs", {}).items():
             settings = self._take_tls(config.get("tls", {})) | _take_login(config.get("auth", {}))
-            for host in dict.fromkeys(filter(None, (name, self._address_of(f"//{name}")))):
+            for host in dict.fromkeys((name, _from_host(name))):
                 self._tables.setdefault(host, {}).update(settings)
 
     def _take_tls(self, tls: dict[str, Any]) -> dict[str, Any]:
@@ -73,30 +71,16 @@ class Registries:
             settings["insecure"] = True
         return settings
 
-    def _mirrors(self, key: str, registry: str, endpoints: list[str]) -> Iterator[str]:
-        if not isinstance(endpoints, list):
-            raise ValueError(f"the endpoint of {registry} must be a list")
-        for endpoint in endpoints:
-            url = endpoint if "://" in endpoint else f"https://{endpoint}"
-            if address := self._address_of(url):
-                yield urlsplit(url)._replace(netloc=address).geturl()
-            elif not is_loopback(registry):  # nodes reach a registry on localhost without a mirror
-                self.warnings.append(
-                    f"{key}: the mirror {endpoint} of {registry} is not used, because no running Docker container "
-                    "with that name publishes the port: start it with -p before you create the cluster"
-                )
 
-    def _address_of(self, url: str) -> str:
-        """The address at which the host reaches the server of ``url``; empty if that is an unknown container."""
-        parts = urlsplit(url)
-        host = parts.hostname or ""
-        default_port = 80 if parts.scheme == "http" else 443
-        port = parts.port or default_port
-        if host in HOST_ALIASES:
-            return f"127.0.0.1:{port}"
-        if host == "localhost" or "." in host or ":" in host:
-            return parts.netloc
-        return self._find_container(host, port)
+def _mirror_url(endpoint: str) -> str:
+    url = urlsplit(endpoint if "://" in endpoint else f"https://{endpoint}")
+    return url._replace(netloc=_from_host(url.netloc)).geturl()
+
+
+def _from_host(address: str) -> str:
+    """The runtime pulls from the host's network, where a container's name for the host is not known."""
+    name, colon, port = address.partition(":")
+    return f"127.0.0.1{colon}{port}" if name in HOST_ALIASES else address
 
 
 def _take_login(auth: dict[str, Any]) -> dict[str, Any]:

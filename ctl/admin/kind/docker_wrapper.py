@@ -1,26 +1,25 @@
 """``python -m knarr.ctl.admin.kind.docker_wrapper DOCKER ARG...``: the ``docker`` of ``ctl env --kind``.
 
-Scripts treat kind's nodes as containers. This serves ``exec`` and ``cp`` for the nodes of named clusters, and leaves
-every other command line to the real program DOCKER.
+Scripts treat kind's nodes as containers. This serves ``exec``, ``cp``, ``inspect``, ``port`` and ``ps`` for the nodes
+of named clusters, and leaves every other command line to the real program DOCKER.
 """
 
 import os
-import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NoReturn
 
+from knarr.ctl.admin.kind import node_containers, node_programs
+from knarr.ctl.admin.kind.docker_cli import NETWORK
 from knarr.ctl.admin.kind.node_shell import find_node, run_on_node
-from knarr.ctl.client.context import environment_for
+from knarr.ctl.admin.kind.real_kind import REAL_KIND
 from knarr.ctl.lib.errors import CtlError, report
-from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.state import named_clusters
+from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import Node
 
-NETWORK = "kind"
 WITH_VALUE = ("-e", "--env", "-w", "--workdir", "-u", "--user", "--env-file", "--detach-keys")
 SUPPORTED = {"i", "interactive", "t", "tty", "privileged", "e", "env", "w", "workdir", "u", "user"}
 
@@ -76,10 +75,16 @@ def run(docker: str, words: Sequence[str]) -> int:
         for path in paths:
             if len(paths) == 2 and ":" in path and (found := find_node(path.partition(":")[0])):
                 return _copy(*found, paths, follows_links=bool({"-L", "--follow-link"} & {*arguments}))
-    elif words[:2] == ["network", "connect"] and NETWORK in arguments and _lacks_network(docker):
-        cli.echo(f"note: there is no network {NETWORK}: knarr's nodes pull through published ports", err=True)
-        return 0
+    elif command in ("ps", "ls", "list"):
+        if node_containers.print_list(arguments):
+            return 0
     elif found := next(filter(None, map(find_node, arguments)), None):
+        if command == "inspect":
+            return node_containers.inspect(arguments)
+        if command == "port":
+            return node_containers.print_ports(*found, arguments[1:])
+        if words[:2] == ["network", "connect"] and NETWORK in arguments:
+            return 0
         raise CtlError(_not_a_container(*found))
     _run_docker(docker, words)
 
@@ -88,17 +93,11 @@ def _run_docker(docker: str, words: Sequence[str]) -> NoReturn:
     os.execve(docker, [docker, *words], os.environ)
 
 
-def _lacks_network(docker: str) -> bool:
-    if not named_clusters.find_all():
-        return False
-    return subprocess.run([docker, "network", "inspect", NETWORK], capture_output=True, check=False).returncode != 0
-
-
 def _not_a_container(cluster: LocalCluster, node: Node) -> str:
     name = cluster.settings.cluster_name
     return (
-        f"{node.name} is a node of knarr, and only 'docker exec' and 'docker cp' treat it as a container. Its address "
-        f"is {node.ip}; 'ctl --cluster {name} status', 'down' and 'up' show, stop and start its cluster"
+        f"{node.name} is a node of knarr, and not a container. Its address is {node.ip}; "
+        f"'ctl --cluster {name} status', 'down' and 'up' show, stop and start its cluster.\n{REAL_KIND}"
     )
 
 
@@ -109,17 +108,23 @@ def _exec(cluster: LocalCluster, node: Node, request: Exec) -> int:
         raise CtlError("'docker exec' on a node of knarr runs commands only as root: omit --user")
     if not request.argv:
         raise CtlError("'docker exec' requires at least 2 arguments: a node and a command")
-    files = node.files(cluster.layout)
     if request.argv[0] == "crictl":
-        argv = [sys.executable, "-P", "-m", "knarr.ctl", "-r", files.runtime_endpoint, "cri", *request.argv[1:]]
-        return subprocess.call(argv, env=environment_for(cluster.layout.state_dir))
+        return node_programs.run_ctl(cluster, node, "cri", *request.argv[1:])
+    if request.argv[0] == "ctr":
+        return node_programs.run_ctr(cluster, node, request.argv[1:])
     variables = {}
     for name, has_value, value in (text.partition("=") for text in request.values("e", "env")):
         if has_value or name in os.environ:
             variables[name] = value if has_value else os.environ[name]
     directory = ["/", *request.values("w", "workdir")][-1]
     reads_input = bool(request.values("i", "interactive"))
-    return run_on_node(cluster, node, request.argv, variables=variables, directory=directory, reads_input=reads_input)
+    with inside(cluster.layout, "docker exec"):
+        node_programs.install_systemctl(cluster, node)
+        code = run_on_node(
+            cluster, node, request.argv, variables=variables, directory=directory, reads_input=reads_input
+        )
+        node_programs.restart_requested_units(cluster, node)
+    return code
 
 
 def _copy(cluster: LocalCluster, node: Node, paths: Sequence[str], follows_links: bool) -> int:

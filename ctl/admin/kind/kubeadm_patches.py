@@ -14,6 +14,7 @@ from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.control.kubelet.config.settings import TABLE
 from knarr.ctl.admin.kind.config import JsonPatch
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.upstream.binaries import Version
 
 Document = dict[str, Any]
 Warn = Callable[[str, str], None]
@@ -23,6 +24,13 @@ PROGRAMS = {
     "apiServer": "kube-apiserver",
     "controllerManager": "kube-controller-manager",
     "scheduler": "kube-scheduler",
+}
+KUBEADM = "kubeadm.k8s.io"
+KUBEADM_VERSIONS = (((1, 36), "v1beta4"), ((1, 23), "v1beta3"), ((0, 0), "v1beta2"))
+"""The first version of Kubernetes for which kind writes each version of kubeadm's configuration."""
+OTHER_API_VERSIONS = {
+    "KubeletConfiguration": "kubelet.config.k8s.io/v1beta1",
+    "KubeProxyConfiguration": "kubeproxy.config.k8s.io/v1alpha1",
 }
 KUBELET_FIELDS = {setting.flag or setting.field: setting.field for setting in TABLE if setting.field}
 """The fields of a KubeletConfiguration that knarr's kubelet has, by flag."""
@@ -34,6 +42,7 @@ class Patch:
 
     key: str
     kind: str
+    api_version: str
     body: Document
 
 
@@ -70,14 +79,28 @@ def read_patches(prefix: str, texts: Sequence[str], json_patches: Sequence[JsonP
         key = f"{prefix}kubeadmConfigPatches[{index}]"
         for body in _documents(key, text, dict, warn):
             kind = str(body.pop("kind", ""))
-            body.pop("apiVersion", None)
+            api_version = _text(body.pop("apiVersion", None))
             body.pop("metadata", None)
-            patches.append(Patch(key, kind, body))
+            patches.append(Patch(key, kind, api_version, body))
     for index, patch in enumerate(json_patches):
         key = f"{prefix}kubeadmConfigPatchesJSON6902[{index}]"
+        api_version = f"{patch.group}/{patch.version}" if patch.group else patch.version
         for operations in _documents(key, patch.patch, list, warn):
-            patches += [Patch(key, patch.kind, _as_merge_patch(key, operation)) for operation in operations]
+            patches += [Patch(key, patch.kind, api_version, _as_merge_patch(key, item)) for item in operations]
     return patches
+
+
+def written_versions(kind: str, kubernetes: Version | None) -> list[str]:
+    """The apiVersion in which kind writes this kind for a version of Kubernetes. It skips a patch that names another.
+
+    Without a node image, the version depends on the release of kind for which the configuration was written.
+    """
+    if kind in OTHER_API_VERSIONS:
+        return [OTHER_API_VERSIONS[kind]]
+    if kubernetes is None:
+        return [f"{KUBEADM}/v1beta3", f"{KUBEADM}/v1beta4"]
+    version = next(version for since, version in KUBEADM_VERSIONS if kubernetes >= since)
+    return [f"{KUBEADM}/{version}"]
 
 
 def _documents(key: str, text: str, expected: type, warn: Warn) -> list[Any]:

@@ -12,11 +12,15 @@ from contextlib import nullcontext, redirect_stdout, suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 from pathlib import Path
+from typing import Any
 
-from knarr.control.api.networking import ingress
+from knarr.control.api.serialization.errors import DecodeError
+from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.ctl.admin.down import down
-from knarr.ctl.admin.kind import contexts, docker_cli
+from knarr.ctl.admin.kind import contexts, docker_cli, system_objects
 from knarr.ctl.admin.kind.config import Config
+from knarr.ctl.admin.kind.control_plane import choose_control_plane
+from knarr.ctl.admin.kind.real_kind import REAL_KIND
 from knarr.ctl.admin.kind.translate import Host, Plan, translate
 from knarr.ctl.admin.up import up
 from knarr.ctl.client import cluster_kubeconfig
@@ -24,25 +28,24 @@ from knarr.ctl.client.context import RUNTIME_CHOICES, Context, environment_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.parser import UsageError, read
-from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import named_clusters, reservations, topology
 from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.errors import AddressTaken
 from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 from knarr.ctl.local.state.lock import claim
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.ranges import FIRST_NETWORKS, NETWORKS
 from knarr.ctl.local.state.resolution import free_network, node_address
 from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.formats.text import decode_text, reason
 from knarr.linux.host_access import LOWEST_PORT
 from knarr.linux.privileges import NO_CONTAINERS
-from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 from knarr.storage.files import make_directory, replace_file
 
-KUBERNETES_VARIABLE = "KNARR_KIND_KUBERNETES"
 PREFERRED_OFFSET = 12_000
 """Near this offset, no port of a cluster is one that users' own servers commonly have."""
 
@@ -76,14 +79,16 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
         output.info(f'Creating cluster "{name}" ...')
         for warning in plan.warnings:
             output.warn(warning)
-        flags = [*plan.flags, *_choose_control_plane(plan, output), "--rest", "--no-kubeconfig"]
+        if plan.needs_real_kind:
+            output.info(REAL_KIND)
+        flags = [*plan.flags, *choose_control_plane(plan, output.info, output.warn), "--rest", "--no-kubeconfig"]
         settings = _place(name, layout, plan)
-        with inside(layout, "ctl kind create cluster"):
+        with docker_cli.creating_network(output.warn), inside(layout, "ctl kind create cluster"):
             try:
                 _prepare(layout, settings, plan)
                 _start(layout, flags, output)
                 cluster = LocalCluster.load(layout)
-                asyncio.run(_unset_default_ingress_class(cluster))
+                asyncio.run(system_objects.install(cluster, output.warn))
                 is_internal = any(flag.startswith("--node-ip=") for flag in flags)
                 server = contexts.server_of(cluster, is_internal)
                 cluster_kubeconfig.export(cluster, contexts.name_of(name), server, kubeconfig)
@@ -102,31 +107,23 @@ def _inspect_host(layout: Layout) -> Host:
         with suppress(OSError, CtlError):
             other = read_settings(Layout(directory))
             taken |= dict.fromkeys(map(IPv4Network, other.ranges), f"the cluster in {directory}")
-    return Host(Path.cwd(), _free_port, docker_cli.published_address, own_address, taken, lowest_port)
+    return Host(Path.cwd(), _free_port, _read_yaml, own_address, taken, lowest_port)
+
+
+def _read_yaml(path: Path) -> dict[str, Any]:
+    try:
+        documents = yaml_documents(decode_text(path.read_bytes()), warn=lambda text: None)
+    except (OSError, DecodeError) as err:
+        raise ValueError(reason(err)) from err
+    if not documents or not isinstance(documents[0], dict):
+        raise ValueError("it must be a YAML mapping")
+    return documents[0]
 
 
 def _free_port() -> int:
     with socket.socket() as probe:
         probe.bind(("0.0.0.0", 0))
         return int(probe.getsockname()[1])
-
-
-def _choose_control_plane(plan: Plan, output: Output) -> list[str]:
-    """Report the control plane, and return its flags. A download needs the host's network, so it happens here."""
-    chosen = os.environ.get(KUBERNETES_VARIABLE, "")
-    reason = f"${KUBERNETES_VARIABLE}" if chosen else plan.kubernetes_key
-    if not reason:
-        output.info(" • Control plane: knarr's own (a node image with a version selects that of Kubernetes)")
-        return []
-    from knarr.ctl.local.upstream.download import default_version, resolve_binaries
-
-    try:
-        directory, version = resolve_binaries(chosen or plan.version or default_version())
-    except CtlError as err:
-        remedy = f"{KUBERNETES_VARIABLE} takes the values of --kubernetes, and overrides the node image."
-        raise CtlError(f"{reason} needs Kubernetes' own control plane: {err}\n{remedy}") from err
-    output.info(f" • Control plane: Kubernetes {version}, because of {reason}")
-    return [f"--kubernetes={directory}"]
 
 
 def _place(name: str, layout: Layout, plan: Plan) -> Settings:
@@ -136,7 +133,9 @@ def _place(name: str, layout: Layout, plan: Plan) -> Settings:
     offsets = sorted(set(PORT_OFFSETS) - used_offsets, key=lambda offset: abs(offset - PREFERRED_OFFSET))
     networks = sorted(set(range(FIRST_NETWORKS, NETWORKS)) - {other.network for other in others})
     network = free_network(networks=networks, avoided=[*topology.host_networks(), *plan.subnets])
-    return Settings(plan.node_names[0], node_address(), free_offset(layout, offsets), network, cluster_name=name)
+    offset = free_offset(layout, offsets)
+    docker_socket = docker_cli.daemon_socket()
+    return Settings(plan.node_names[0], node_address(), offset, network, cluster_name=name, docker_socket=docker_socket)
 
 
 def _prepare(layout: Layout, settings: Settings, plan: Plan) -> None:
@@ -152,16 +151,14 @@ def _prepare(layout: Layout, settings: Settings, plan: Plan) -> None:
 
 def _start(layout: Layout, flags: Sequence[str], output: Output) -> None:
     output.detail(f"ctl --state-dir {layout.state_dir} up {shlex.join(flags)}")
-    _run(up, layout, flags, output)
+    try:
+        _run(up, layout, flags, output)
+    except AddressTaken as err:  # its remedy is a flag of 'ctl up'
+        key = "networking.apiServerPort" if err.component == "apiserver" else "the hostPort in extraPortMappings"
+        by = f" by {err.holder}" if err.holder else ""
+        raise CtlError(f"the port {err.address} is taken{by}: stop that process, or change {key}") from err
     if not read_settings(layout).has_node:
         raise CtlError(NO_CONTAINERS)
-
-
-async def _unset_default_ingress_class(cluster: LocalCluster) -> None:
-    """kind has no default class, so the controller that a project installs gets the Ingresses that name none."""
-    annotations = {ingress.DEFAULT_CLASS: None, ingress.FALLBACK_CLASS: "true"}
-    async with client_of(cluster) as client:
-        await client.patch(IngressClass, ingress.CLASS, {"metadata": {"annotations": annotations}})
 
 
 def _run(command: cli.Command, layout: Layout, flags: Sequence[str], output: Output) -> None:

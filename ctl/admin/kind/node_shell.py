@@ -30,6 +30,7 @@ PROGRAM_DIRECTORIES = (
 ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "HOME": "/root",
+    "KUBECONFIG": "/etc/kubernetes/admin.conf",
     "CONTAINER_RUNTIME_ENDPOINT": f"unix://{RUNTIME_SOCKET}",
 }
 CANNOT_EXECUTE, NOT_FOUND = 126, 127

@@ -14,7 +14,9 @@ from knarr.storage.files import replace_file
 HEADER = "#!/bin/sh\n# Written by 'ctl env --kind'.\n"
 DOCKER = """\
 case "$1" in
-    exec | cp | container | network | inspect | port | logs | start | stop | restart | pause | unpause | kill | update)
+    ps) case "$*" in *io.x-k8s.kind.*) exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;; esac ;;
+    exec | cp | container | network | inspect | port | logs | \\
+    start | stop | restart | pause | unpause | kill | update | rm)
         exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;;
 esac
 exec {docker} "$@"

@@ -18,8 +18,10 @@ from knarr.control.kubelet.config.thresholds import SettingError
 from knarr.ctl.admin.kind import kubeadm_patches as kubeadm
 from knarr.ctl.admin.kind.config import CONTROL_PLANE, Config, Node, PortMapping, listen_address, protocol_of
 from knarr.ctl.admin.kind.containerd_patches import Registries
+from knarr.ctl.admin.kind.real_kind import REAL_KIND
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state import options, ranges
+from knarr.ctl.local.state.kubeadm_files import original_keys
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.node_specs import check_node_name, normalize
 from knarr.ctl.local.upstream.binaries import Version
@@ -32,14 +34,13 @@ KIND_SUBNETS = ("10.244.0.0/16", "10.96.0.0/16")
 PATH_FLAGS = ("file", "config", "path", "dir", "ca", "certificate", "key", "authority", "kubeconfig")
 """The last words of the flags whose values are paths."""
 UNREAD_PATHS = {
-    "/etc/containerd/config.toml": "the runtime is knarr's",
+    "/etc/containerd/config.toml": "the runtime is knarr's, and reads its registries at 'systemctl restart containerd'",
     "/var/lib/containerd": "the runtime keeps its images in the state directory",
     "/var/lib/etcd": "the store keeps its data in the state directory",
     "/var/local-path-provisioner": "the volumes of claims are in the state directory",
     "/etc/kubernetes/manifests": "the kubelet runs no static pods unless a patch sets staticPodPath",
     "/usr/local/share/ca-certificates": "the runtime trusts the host's CAs, and those in /etc/containerd/certs.d",
     "/etc/ssl/certs": "the runtime trusts the host's CAs, and those in /etc/containerd/certs.d",
-    f"{KUBELET}/config.json": "the kubelet reads no logins there: use imagePullSecrets",
 }
 """Where programs of kind's nodes read files, while knarr's do not."""
 
@@ -48,13 +49,13 @@ UNREAD_PATHS = {
 class Host:
     """What a translation needs to know about the host.
 
-    ``check_address`` raises ValueError for an address of another host. ``taken`` has the address ranges in use, each
-    with its owner.
+    ``read_yaml`` raises ValueError for a file that is missing or invalid, and ``check_address`` for an address of
+    another host. ``taken`` has the address ranges in use, each with its owner.
     """
 
     directory: Path
     free_port: Callable[[], int]
-    find_container: Callable[[str, int], str]
+    read_yaml: Callable[[Path], kubeadm.Document]
     check_address: Callable[[str], str]
     taken: Mapping[IPv4Network, str] = field(default_factory=dict)
     lowest_port: int = 0
@@ -62,7 +63,8 @@ class Host:
 
 @dataclass
 class Plan:
-    """``kubernetes_key`` is the key that needs Kubernetes' own control plane, and ``version`` that of a node image.
+    """``kubernetes_key`` is the key that needs Kubernetes' own control plane. ``image`` is the node image whose tag
+    is ``version``.
 
     ``files`` are to be written, and ``directories`` to be created unless they exist, before the start.
     """
@@ -70,7 +72,10 @@ class Plan:
     node_names: list[str] = field(default_factory=list)
     flags: list[str] = field(default_factory=list)
     kubernetes_key: str = ""
+    image: str = ""
     version: str = ""
+    feature_gates: dict[str, bool] = field(default_factory=dict)
+    needs_real_kind: bool = False
     files: dict[Path, str] = field(default_factory=dict)
     directories: list[Path] = field(default_factory=list)
     ports: list[PublishedPort] = field(default_factory=list)
@@ -139,6 +144,11 @@ class _Translation:
     def _warn(self, key: str, text: str) -> None:
         self._plan.warnings.append(f"{key}: {text}")
 
+    def _warn_real(self, key: str, text: str) -> None:
+        """Warn about something that only a node of the real kind has."""
+        self._warn(key, text)
+        self._plan.needs_real_kind = True
+
     def _need_kubernetes(self, key: str) -> None:
         self._plan.kubernetes_key = self._plan.kubernetes_key or key
 
@@ -146,14 +156,14 @@ class _Translation:
         nodes = sorted(self._config.nodes, key=lambda node: node.role != CONTROL_PLANE)
         self._plan.version = version_of(nodes[0].image)
         if self._plan.version:
-            self._need_kubernetes(f"the image {nodes[0].image}")
+            self._plan.image = nodes[0].image
         for image in dict.fromkeys(node.image for node in nodes if node.image):
             if not version_of(image):
-                self._warn(f"image {image}", "it is not used, and its tag is not a version of Kubernetes")
+                self._warn_real(f"image {image}", "it is not used, and its tag is not a version of Kubernetes")
             elif version_of(image) != self._plan.version:
-                self._warn(f"image {image}", "it is not used: only that of the control plane selects a version")
+                self._warn_real(f"image {image}", "it is not used: only that of the control plane selects a version")
             elif not image.partition("@")[0].rpartition(":")[0].endswith("kindest/node"):
-                self._warn(f"image {image}", "only its tag is used, so the nodes lack the files that it adds")
+                self._warn_real(f"image {image}", "only its tag is used, so the nodes lack the files that it adds")
 
     def _node(self, number: int, index: int, name: str) -> NodeFiles:
         """Add the ``--node-spec`` flags and the kubelet's file of a node."""
@@ -169,7 +179,9 @@ class _Translation:
             if requests.taints is None and len(self._config.nodes) > 1:
                 taints = [f"{CONTROL_PLANE_ROLE}:NoSchedule"]
             if number > 1:
-                self._warn(f"{key}.role", "the node gets the label and the taint, but only the first has an API server")
+                self._warn_real(
+                    f"{key}.role", "the node gets the label and the taint, but only the first has an API server"
+                )
         for label, value in labels.items():
             if "," in label + value:
                 raise CtlError(f"{key}.labels: {label}={value} has a comma")
@@ -196,7 +208,12 @@ class _Translation:
         own = kubeadm.read_patches(f"{key}.", node.kubeadmConfigPatches, node.kubeadmConfigPatchesJSON6902, self._warn)
         other_kinds = ("JoinConfiguration",) if is_first else ("InitConfiguration", "ClusterConfiguration")
         requests = kubeadm.NodeRequests()
+        kubernetes = Version.parse(self._plan.version)
         for patch in (*(patch for patch in shared if patch.kind not in other_kinds), *own):
+            written = kubeadm.written_versions(patch.kind, kubernetes)
+            if patch.api_version not in ("", *written):
+                self._warn(patch.key, f"as with kind, it is ignored, because its apiVersion is not {written[0]}")
+                continue
             if patch.kind in other_kinds:
                 self._warn(patch.key, f"as with kind, {patch.kind} does not apply to this node")
                 continue
@@ -205,14 +222,14 @@ class _Translation:
             elif patch.kind in ("InitConfiguration", "JoinConfiguration", "KubeletConfiguration"):
                 kubeadm.take_node_requests(patch, requests)
             for path in kubeadm.remaining_keys(patch.body):
-                self._warn(patch.key, f"{path} of {patch.kind or 'a patch without a kind'} has no effect in knarr")
+                self._warn_real(patch.key, f"{path} of {patch.kind or 'a patch without a kind'} has no effect in knarr")
         return requests
 
     def _port(self, key: str, number: int, mapping: PortMapping) -> None:
         address = listen_address(mapping)
         protocol = protocol_of(mapping)
         if protocol == "SCTP" or ":" in address:
-            return self._warn(key, "the port is not published, because only TCP and UDP over IPv4 are supported")
+            return self._warn_real(key, "the port is not published, because only TCP and UDP over IPv4 are supported")
         if mapping.containerPort <= 0:
             raise CtlError(f"{key}: containerPort is required")
         host_port = mapping.hostPort if mapping.hostPort > 0 else self._host.free_port()
@@ -230,8 +247,6 @@ class _Translation:
         self._add_spec(key, number, f"port={port}")
         if (shifted := shift_port(host_port, self._host.lowest_port)) != host_port:
             self._warn(key, f"without root, the host's port is {shifted} instead of {host_port}")
-        elif mapping.hostPort <= 0:
-            self._warn(key, f"'docker port' does not know the node; the host's port is {host_port}")
         return None
 
     def _mounts(self, node_key: str, number: int, node: Node) -> Iterator[NodeMount]:
@@ -253,7 +268,11 @@ class _Translation:
                 self._warn(f"{key}.selinuxRelabel", "the files are not relabeled")
             for path, reason in UNREAD_PATHS.items():
                 if mount.node_path.is_relative_to(path):
-                    self._warn(key, f"only pods see {mount.node_path}: {reason}")
+                    self._warn_real(key, f"only pods see {mount.node_path}: {reason}")
+            if any(key_file.is_relative_to(mount.node_path) for key_file in original_keys(self._layout)):
+                self._warn_real(
+                    key, "the cluster creates its own keys, and uses those in the mount only if a flag names them"
+                )
             if KUBELET.is_relative_to(mount.node_path):
                 self._warn(key, "the kubelet keeps its files in the state directory")
             yield mount
@@ -271,13 +290,17 @@ class _Translation:
     def _networking(self) -> None:
         networking = self._config.networking
         if networking.ipFamily == "ipv6":
-            raise CtlError("networking.ipFamily: ipv6 is not supported: knarr's pods and Services use IPv4")
+            raise CtlError(
+                f"networking.ipFamily: ipv6 is not supported: knarr's pods and Services use IPv4\n{REAL_KIND}"
+            )
         if networking.ipFamily == "dual":
-            self._warn("networking.ipFamily", "pods and Services get only IPv4 addresses")
+            self._warn_real("networking.ipFamily", "pods and Services get only IPv4 addresses")
         if networking.disableDefaultCNI:
-            self._warn("networking.disableDefaultCNI", "pods use knarr's network, even if you install a CNI plugin")
+            self._warn_real(
+                "networking.disableDefaultCNI", "pods use knarr's network, even if you install a CNI plugin"
+            )
         if networking.kubeProxyMode not in ("", "iptables"):
-            self._warn("networking.kubeProxyMode", "knarr's own proxy serves the Services")
+            self._warn_real("networking.kubeProxyMode", "knarr's own proxy serves the Services")
         if networking.dnsSearch:
             self._warn("networking.dnsSearch", "pods get the host's search domains; set dnsConfig.searches in a pod")
         self._subnet("networking.podSubnet", networking.podSubnet, "--pod-network-cidr", ranges.pod_range)
@@ -319,36 +342,63 @@ class _Translation:
 
     def _control_plane(self, files: NodeFiles) -> None:
         config, flags = self._config, self._plan.flags
-        for key, flag, values in (
-            ("featureGates", "--feature-gates", config.featureGates),
-            ("runtimeConfig", "--runtime-config", config.runtimeConfig),
-        ):
-            if values:
-                self._need_kubernetes(key)
-                with _in_key(key):
-                    pairs = [f"{name}={value}" for name, value in values.items()]
-                    switches = options.switches(",".join(pairs))
-                flags.append(f"{flag}={switches}")
+        if config.featureGates:
+            self._need_kubernetes("featureGates")
+            to_switches("featureGates", config.featureGates)  # reports an invalid name before any download
+            self._plan.feature_gates = config.featureGates
+        if config.runtimeConfig:
+            self._need_kubernetes("runtimeConfig")
+            flags.append(f"--runtime-config={to_switches('runtimeConfig', config.runtimeConfig)}")
         for program, requests in self._cluster.programs.items():
             for name, value in requests.flags:
                 self._need_kubernetes(f"the flag {name} of {program} in kubeadmConfigPatches")
                 if value.startswith("/") and name.endswith(PATH_FLAGS):
-                    value = _host_path(files, _path_on_node(value, requests.volumes))
+                    value = self._file_of_program(files, _path_on_node(value, requests.volumes))
+                if (program, name) == ("kube-scheduler", "config"):
+                    value = self._scheduler_config(files, Path(value))
                 flags.append(f"--{program}-arg={name}={value}")
         if self._cluster.names:
             with _in_key("kubeadmConfigPatches: certSANs"):
                 flags.append(f"--apiserver-cert-extra-sans={options.host_names(','.join(self._cluster.names))}")
 
+    def _file_of_program(self, files: NodeFiles, path: str) -> str:
+        """A flag that names the copy of a key gets the original, which ``ctl up`` may already pass in that flag."""
+        location = files.translate("/" / PurePosixPath(path))
+        original = original_keys(self._layout).get(location.node_path)
+        is_copy = original is not None and location.host_path.is_relative_to(files.tree)
+        return str(original if is_copy else location.host_path)
+
+    def _scheduler_config(self, files: NodeFiles, path: Path) -> str:
+        """The scheduler runs on the host, so it gets a copy with the host's path of the kubeconfig."""
+        with _in_key(f"the scheduler's configuration {path}"):
+            document = self._host.read_yaml(path)
+        connection = document.get("clientConnection")
+        if not isinstance(connection, dict) or not connection.get("kubeconfig"):
+            return str(path)
+        volumes = self._cluster.programs["kube-scheduler"].volumes
+        connection["kubeconfig"] = _host_path(files, _path_on_node(str(connection["kubeconfig"]), volumes))
+        copy = files.kubelet / "scheduler-config.json"
+        self._plan.files[copy] = json.dumps(document, indent=2) + "\n"
+        return str(copy)
+
     def _registries(self, files: NodeFiles) -> None:
-        registries = Registries(self._host.find_container, lambda path: _host_path(files, path))
-        registries.read(self._config.containerdConfigPatches)
+        registries = Registries(lambda path: _host_path(files, path))
+        for index, patch in enumerate(self._config.containerdConfigPatches):
+            registries.read(f"containerdConfigPatches[{index}]", patch)
+        self._plan.needs_real_kind |= bool(registries.warnings)
         self._plan.warnings += registries.warnings
         if text := registries.render():
             self._plan.files[self._layout.registries] = text
         if self._config.containerdConfigPatchesJSON6902:
-            self._warn(
+            self._warn_real(
                 "containerdConfigPatchesJSON6902", "it has no effect: use containerdConfigPatches for registries"
             )
+
+
+def to_switches(key: str, values: Mapping[str, object]) -> str:
+    """The value of a flag such as ``--feature-gates``. Raises CtlError."""
+    with _in_key(key):
+        return options.switches(",".join(f"{name}={value}" for name, value in values.items()))
 
 
 def _path_on_node(path: str, volumes: Mapping[PurePosixPath, PurePosixPath]) -> str:

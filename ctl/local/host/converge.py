@@ -10,6 +10,7 @@ from knarr.ctl.local.host import docker_socket, health, processes, supervisor_cl
 from knarr.ctl.local.host.ports import check_available
 from knarr.ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
 from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.component_pods import write_component_records
 from knarr.ctl.local.state.components import Component, audit_policy_file, components
 from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError, NotWritable
 from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
@@ -49,6 +50,8 @@ def prepare(cluster: LocalCluster) -> None:
         docker_socket.prepare(cluster)
         if settings.control_plane.is_upstream and not settings.is_guest:
             write_kubeconfigs(cluster)
+        if settings.cluster_name:
+            write_component_records(cluster)
         if settings.audit:
             from knarr.control.api.security import (
                 auditpolicy,  # imported late: commands that only start the runtime load no API types

@@ -279,6 +279,8 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
         argv.append("--shared-runtime")
     if settings.keep_id and rootless_user():
         argv.append("--keep-id")
+    if settings.cluster_name:
+        argv.append(f"--components={cluster.layout.component_records}")
     argv += _encryption(cluster)
     if node.has_own_network:
         argv += [f"--machine-ip={settings.node_ip}", f"--host-netns={files.host_netns}"]
@@ -334,6 +336,8 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
     if settings.node_files:
         registry_hosts = own_files(cluster.layout, settings, node).translate(REGISTRY_HOSTS)
         argv.append(f"--certs-dir={registry_hosts.host_path}")
+    if settings.docker_socket:
+        argv.append(f"--registry-containers={settings.docker_socket}")
     if node.has_own_network:
         argv += [
             f"--host-netns={files.host_netns}",
@@ -391,8 +395,7 @@ def registry(cluster: LocalCluster) -> Component:
         f"--root={cluster.layout.state_dir / 'registry'}",
         f"--listen={address}",
     ]
-    if cluster.settings.borrowed_port:
-        argv.append(f"--borrowed-port={cluster.settings.borrowed_port}")
+    argv.append(f"--borrowed-port={cluster.settings.borrowed_port}")  # 'ctl up' would not notice an omitted flag
     argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
     return Component("registry", argv, address, Probe.HTTP, [address])
 

@@ -195,6 +195,11 @@ class Layout:
         return self.run / f"{component}.pid"
 
     @property
+    def component_records(self) -> Path:
+        """The components that the kubelets of a named cluster show as pods."""
+        return self.run / "components.json"
+
+    @property
     def supervisor_socket(self) -> Path:
         """The supervisor's socket. Its path must not be longer than that of the CRI socket, since such paths are
         limited."""

@@ -259,6 +259,8 @@ class Settings:
     """The version of the programs of ``--kubernetes``, such as 1.34.3; empty with knarr's control plane."""
     cluster_name: str = ""
     """The name of a cluster of ``ctl kind``."""
+    docker_socket: str = ""
+    """The socket of the Docker daemon whose containers the nodes of such a cluster reach by name, as registries."""
     watch_cache: bool = True
     """Whether kube-apiserver may cache. On an old etcd its cache lags behind, and new watches time out."""
     card: str = ""

@@ -133,7 +133,8 @@ def _client(cluster: LocalCluster, component: str) -> Flags:
 
 def _command(cluster: LocalCluster, program: str, fixed: Flags, defaults: Flags, extra: str) -> list[str]:
     names = _names(extra)
-    for name in sorted(names & fixed.keys()):
+    changes = set(shlex.split(extra)) - {f"--{name}={value}" for name, value in fixed.items()}
+    for name in sorted(_names(shlex.join(changes)) & fixed.keys()):
         remedy = f"use {REPLACEMENTS[name]} instead" if name in REPLACEMENTS else "omit it"
         raise LocalClusterError(f"--{program}-arg cannot set {name}, because other components depend on it: {remedy}")
     flags = {name: value for name, value in defaults.items() if name in ADDITIVE or name not in names} | {**fixed}

@@ -86,9 +86,14 @@ def resolve_programs(kubernetes: str | os.PathLike[str] | None) -> tuple[str, st
     return str(directory), str(version)
 
 
-def default_version() -> str:
-    """The newest supported minor version that is in the cache, or else the newest supported one."""
-    minors = [f"{NEWEST[0]}.{minor}" for minor in range(NEWEST[1], OLDEST[1] - 1, -1)]
+def nearest_version(requested: Version | None) -> str:
+    """The supported minor version in the cache that is nearest to ``requested``, or else the nearest supported one.
+
+    None stands for the newest.
+    """
+    target = NEWEST[1] if requested is None else requested.minor
+    numbers = sorted(range(OLDEST[1], NEWEST[1] + 1), key=lambda number: abs(number - target))
+    minors = [f"{NEWEST[0]}.{number}" for number in numbers]
     return next((minor for minor in minors if _newest_cached(_cache(), minor)), minors[0])
 
 

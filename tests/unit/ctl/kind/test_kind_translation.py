@@ -18,7 +18,7 @@ from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.layout import Layout
 
 LAYOUT = Layout(Path("/state"))
-CONTAINERS = {("cache", 5000): "127.0.0.1:5002"}
+FILES = {"/project/s.yaml": "{clientConnection: {kubeconfig: /etc/kubernetes/scheduler.conf}, profiles: []}"}
 TAKEN = {IPv4Network("192.168.1.0/24"): "wlan0", IPv4Network("10.244.0.0/16"): "the cluster in /other"}
 
 
@@ -28,7 +28,7 @@ def plan_of(text, image="", lowest_port=0):
     )
     config.complete(requested, "", image)
     host = Host(
-        Path("/project"), lambda: 40000, lambda *port: CONTAINERS.get(port, ""), own_address, TAKEN, lowest_port
+        Path("/project"), lambda: 40000, lambda path: yaml.safe_load(FILES[str(path)]), own_address, TAKEN, lowest_port
     )
     return translate(requested, LAYOUT, host)
 
@@ -79,7 +79,6 @@ def test_a_patch_of_the_cluster_reaches_the_nodes_that_its_kind_is_for():
 @pytest.mark.parametrize(
     ("text", "flag"),
     [
-        ("{featureGates: {A: true, B: false}}", "--feature-gates=A=true,B=false"),
         ("{runtimeConfig: {api/alpha: 'true'}}", "--runtime-config=api/alpha=true"),
         (patched("{kind: ClusterConfiguration, scheduler: {extraArgs: {v: 4}}}"), "--kube-scheduler-arg=v=4"),
         (
@@ -134,16 +133,63 @@ def test_registries_of_containerd():
         [plugins."io.containerd.grpc.v1.cri".registry]
         config_path = "/etc/containerd/certs.d"
         mirrors."docker.io".endpoint = ["http://cache:5000", "https://mirror.example.com/hub"]
-        mirrors."localhost:5001".endpoint = ["http://kind-registry:5000"]
+        mirrors."localhost:5001".endpoint = ["http://host.docker.internal:5002"]
         configs."example.com".tls = {insecure_skip_verify = true, ca_file = "/etc/ca.pem"}
         configs."example.com".auth.auth = "bWU6YTpi"
     """
     plan = plan_of(patched(patch, "containerdConfigPatches"))
     assert tomllib.loads(plan.files[LAYOUT.registries]) == {
-        "docker.io": {"mirrors": ["http://127.0.0.1:5002", "https://mirror.example.com/hub"]},
+        "docker.io": {"mirrors": ["http://cache:5000", "https://mirror.example.com/hub"]},
+        "localhost:5001": {"mirrors": ["http://127.0.0.1:5002"]},
         "example.com": {"insecure": True, "ca": "/state/kubelet/node/etc/ca.pem", "username": "me", "password": "a:b"},
     }
     assert plan.warnings == []
+
+
+@pytest.mark.parametrize(
+    ("image", "applied"),
+    [("", "34"), ("node:v1.22.9", "2"), ("node:v1.23.0", "3"), ("node:v1.35.1", "3"), ("node:v1.36.0", "4")],
+)
+def test_a_patch_applies_only_to_the_version_of_kubeadm_that_kind_would_write(image, applied):
+    def labels(number):
+        return {"kubeletExtraArgs": {"node-labels": f"beta{number}=yes"}}
+
+    kind = "InitConfiguration"
+    merges = [{"apiVersion": f"kubeadm.k8s.io/v1beta{n}", "kind": kind, "nodeRegistration": labels(n)} for n in "234"]
+    operations = {n: json.dumps([{"op": "add", "path": "/nodeRegistration", "value": labels(n)}]) for n in "234"}
+    json_patches = [
+        {"group": "kubeadm.k8s.io", "version": f"v1beta{n}", "kind": kind, "patch": operations[n]} for n in "234"
+    ]
+    for text in ({"kubeadmConfigPatches": [*map(json.dumps, merges)]}, {"kubeadmConfigPatchesJSON6902": json_patches}):
+        plan = plan_of(json.dumps(text), image)
+        assert [spec for spec in specs(plan) if "beta" in spec] == [f"1:label=beta{n}=yes" for n in applied]
+        assert sum("it is ignored" in warning for warning in plan.warnings) == 3 - len(applied)
+
+
+def test_flags_find_kubeadms_files_unless_the_user_has_mounted_others():
+    patch = """
+        kind: ClusterConfiguration
+        apiServer:
+          extraArgs: {a-file: /etc/kubernetes/pki/sa.key, b-file: /etc/kubernetes/pki/sa.pub}
+        controllerManager: {extraArgs: {c-file: /etc/kubernetes/pki/ca.crt}}
+        scheduler: {extraArgs: {config: /etc/s.yaml}}
+    """
+    mounts = {"own.crt": "/etc/kubernetes/pki/ca.crt", "s.yaml": "/etc/s.yaml"}
+    extra = [{"hostPath": source, "containerPath": target} for source, target in mounts.items()]
+    plan = plan_of(json.dumps({"nodes": [{"kubeadmConfigPatches": [patch], "extraMounts": extra}]}))
+    *keys, scheduler_config = (flag.rpartition("=")[2] for flag in plan.flags[-4:])
+    assert keys == [str(LAYOUT.signing_key), "/state/kubelet/node/etc/kubernetes/pki/sa.pub", "/project/own.crt"]
+    assert json.loads(plan.files[Path(scheduler_config)]) == {
+        "clientConnection": {"kubeconfig": "/state/kubelet/node/etc/kubernetes/scheduler.conf"},
+        "profiles": [],
+    }
+
+
+def test_only_what_a_real_node_would_honor_points_to_the_real_kind():
+    assert plan_of("{networking: {disableDefaultCNI: true}}").needs_real_kind
+    assert not plan_of("{networking: {podSubnet: 10.244.0.0/16}}").needs_real_kind
+    with pytest.raises(CtlError, match="ctl env --docker"):
+        plan_of("{networking: {ipFamily: ipv6}}")
 
 
 def ports(*mappings):
@@ -168,7 +214,7 @@ def ports(*mappings):
         ),
         ("{nodes: [{kubeadmConfigPatches: ['kind: JoinConfiguration']}]}", "nodes[0].kubeadmConfigPatches[0]: as with"),
         (ports({"containerPort": 80, "hostPort": 80}), "extraPortMappings[0]: without root, the host's port is 20080"),
-        (ports({"containerPort": 80}), "the host's port is 40000"),
+        ("{nodes: [{extraMounts: [{hostPath: a, containerPath: /etc/kubernetes/pki}]}]}", "creates its own keys"),
         (ports({"containerPort": 80, "protocol": "SCTP"}), "extraPortMappings[0]: the port is not published"),
         (patched("{kind: ClusterConfiguration, networking: {dnsDomain: a}}"), "networking.dnsDomain of Cluster"),
         (patched("{kind: KubeProxyConfiguration, mode: ipvs}"), "mode of KubeProxyConfiguration"),

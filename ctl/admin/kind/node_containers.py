@@ -1,0 +1,118 @@
+"""Describes nodes as containers, for ``docker inspect``, ``port`` and ``ps``. kind's Go library finds them this way."""
+
+import json
+from argparse import ArgumentParser
+from collections.abc import Sequence
+from typing import Any
+
+from knarr.control.api.cluster.nodes import CONTROL_PLANE
+from knarr.ctl.admin.kind.docker_cli import NETWORK
+from knarr.ctl.admin.kind.node_shell import find_node
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state import named_clusters
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.nodes import Node, nodes
+
+CLUSTER_LABEL = "io.x-k8s.kind.cluster"
+ROLE_LABEL = "io.x-k8s.kind.role"
+COLUMNS = {"ID": "CONTAINER ID", "Status": "STATUS", "Names": "NAMES"}
+
+
+def describe(cluster: LocalCluster, node: Node) -> dict[str, Any]:
+    """The fields of ``docker inspect`` that a node has. Its ID is its name."""
+    settings = cluster.settings
+    spec = settings.spec_of(node.number)
+    role = "control-plane" if CONTROL_PLANE in dict(spec.labels) else "worker"
+    ports: dict[str, list[dict[str, str]]] = {}
+    if node.number == 1:
+        ports["6443/tcp"] = [{"HostIp": "127.0.0.1", "HostPort": str(settings.port("rest"))}]
+    for port in spec.ports:
+        binding = {"HostIp": port.address, "HostPort": str(port.host_port)}
+        ports.setdefault(f"{port.node_port}/{port.protocol.lower()}", []).append(binding)
+    is_running = node.files(cluster.layout).host_netns.exists()
+    network = {"IPAddress": node.ip, "Gateway": node.listen_ip, "GlobalIPv6Address": ""}
+    return {
+        "Id": node.name,
+        "Name": f"/{node.name}",
+        "State": {"Status": "running" if is_running else "exited", "Running": is_running},
+        "Config": {"Hostname": node.name, "Labels": {CLUSTER_LABEL: settings.cluster_name, ROLE_LABEL: role}},
+        "NetworkSettings": {"Ports": ports, "Networks": {NETWORK: network}},
+    }
+
+
+def inspect(arguments: Sequence[str]) -> int:
+    """``docker inspect``. Raises CtlError."""
+    from knarr.ctl.lib.printing.go_template import render
+
+    parser = ArgumentParser("docker inspect")
+    parser.add_argument("-f", "--format", default="")
+    parser.add_argument("--type")
+    parser.add_argument("names", nargs="+")
+    options = parser.parse_intermixed_args(arguments)
+    documents = []
+    for name in options.names:
+        found = find_node(name)
+        if found is None:
+            raise CtlError(f"{name} is not a node of knarr: inspect it with a command of its own")
+        documents.append(describe(*found))
+    if options.format in ("", "json"):
+        cli.echo(json.dumps(documents, indent=4))
+        return 0
+    for document in documents:
+        cli.echo(render(options.format, document), raw=True)
+    return 0
+
+
+def print_ports(cluster: LocalCluster, node: Node, arguments: Sequence[str]) -> int:
+    """``docker port``, with the words after the node's name. Raises CtlError."""
+    ports = describe(cluster, node)["NetworkSettings"]["Ports"]
+    if arguments:
+        requested = arguments[0] if "/" in arguments[0] else f"{arguments[0]}/tcp"
+        if requested not in ports:
+            raise CtlError(f"no public port '{arguments[0]}' published for {node.name}")
+        ports = {requested: ports[requested]}
+    for port, bindings in ports.items():
+        prefix = "" if arguments else f"{port} -> "
+        for binding in bindings:
+            cli.echo(f"{prefix}{binding['HostIp']}:{binding['HostPort']}")
+    return 0
+
+
+def print_list(arguments: Sequence[str]) -> bool:
+    """Print the nodes for a ``docker ps`` that filters by labels. Returns whether that is the whole output.
+
+    Otherwise docker runs too, and adds the nodes of the real kind.
+    """
+    from knarr.ctl.lib.printing.docker_format import format_rows
+
+    parser = ArgumentParser("docker ps", add_help=False)
+    parser.add_argument("-f", "--filter", action="append", default=[])
+    parser.add_argument("-a", "--all", action="store_true")
+    parser.add_argument("-q", "--quiet", action="store_true")
+    parser.add_argument("--format", default="")
+    options, _ = parser.parse_known_args(arguments)
+    if not options.filter:
+        return False
+    documents = [describe(cluster, node) for cluster in named_clusters.find_all() for node in nodes(cluster.settings)]
+    visible = [document for document in documents if options.all or document["State"]["Running"]]
+    rows = [_row(document) for document in visible if _filters_of(document).issuperset(options.filter)]
+    if rows:
+        cli.echo(format_rows(rows, "{{.ID}}" if options.quiet else options.format, COLUMNS), nl=False, raw=True)
+    return bool(rows) and any(text.startswith(f"label={CLUSTER_LABEL}=") for text in options.filter)
+
+
+def _filters_of(document: dict[str, Any]) -> set[str]:
+    labels = document["Config"]["Labels"]
+    return {*(f"label={name}" for name in labels), *(f"label={name}={value}" for name, value in labels.items())}
+
+
+def _row(document: dict[str, Any]) -> dict[str, str]:
+    state = document["State"]
+    return {
+        "ID": document["Id"],
+        "Names": document["Id"],
+        "Labels": ",".join(f"{name}={value}" for name, value in document["Config"]["Labels"].items()),
+        "State": state["Status"],
+        "Status": "Up" if state["Running"] else "Exited",
+    }

@@ -1,0 +1,145 @@
+"""Stands in for the programs of kind's nodes that scripts run most: ``crictl``, ``ctr images`` and ``systemctl``."""
+
+import asyncio
+import subprocess
+import sys
+import tomllib
+from argparse import ArgumentParser
+from collections.abc import Sequence
+from pathlib import PurePosixPath
+
+from knarr.containers.node_files import REGISTRY_HOSTS, RUNTIME_CONFIG
+from knarr.ctl.admin.kind.real_kind import REAL_KIND
+from knarr.ctl.client.context import environment_for
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.nodes import Node, own_files
+from knarr.storage.files import replace_file
+
+REQUESTS = PurePosixPath("/run/knarr-restart")
+LOCAL_CAS = PurePosixPath("/usr/local/share/ca-certificates")
+SYSTEMCTL = f"""\
+#!/bin/sh
+# knarr's nodes have no systemd. This records which units to restart when 'docker exec' has ended.
+refuse() {{
+    cat >&2 <<'END'
+systemctl: a node of knarr can only restart containerd and kubelet.
+{REAL_KIND}
+END
+    exit 1
+}}
+case "$1" in
+    daemon-reload) exit 0 ;;
+    restart | reload | try-restart | reload-or-restart) shift ;;
+    *) refuse ;;
+esac
+for unit; do
+    case "${{unit%.service}}" in
+        containerd | kubelet) echo "${{unit%.service}}" >>{REQUESTS} ;;
+        -*) ;;
+        *) refuse ;;
+    esac
+done
+"""
+
+
+def run_ctl(cluster: LocalCluster, node: Node, *words: str) -> int:
+    """Run a command of ctl on the node's runtime."""
+    argv = [sys.executable, "-P", "-m", "knarr.ctl", "-r", node.files(cluster.layout).runtime_endpoint, *words]
+    return subprocess.call(argv, env=environment_for(cluster.layout.state_dir))
+
+
+def run_ctr(cluster: LocalCluster, node: Node, arguments: Sequence[str]) -> int:
+    """Run ``ctr images``. Raises CtlError."""
+    parser = ArgumentParser("ctr", add_help=False)
+    for option in (("-n", "--namespace"), ("--snapshotter",), ("--platform",), ("--hosts-dir",)):
+        parser.add_argument(*option)
+    parser.add_argument("-q", "--quiet", action="store_true")
+    for flag in ("--all-platforms", "--digests", "--force", "--no-unpack", "--plain-http", "--local"):
+        parser.add_argument(flag, action="store_true")
+    options, words = parser.parse_known_args(arguments)
+    match words:
+        case ["images" | "image" | "i", "list" | "ls"]:
+            return _list_images(cluster, node, options.quiet)
+        case ["images" | "image" | "i", "import", "-"]:
+            return run_ctl(cluster, node, "image", "load")
+        case ["images" | "image" | "i", "import", path]:
+            archive = own_files(cluster.layout, cluster.settings, node).locate(f"/{path}").host_path
+            return run_ctl(cluster, node, "image", "load", "--input", str(archive))
+        case ["images" | "image" | "i", "pull", image]:
+            return run_ctl(cluster, node, "cri", "pull", image)
+        case ["images" | "image" | "i", "tag", source, target]:
+            return run_ctl(cluster, node, "image", "tag", source, target)
+    raise CtlError(f"a node of knarr has only 'ctr images list', 'import', 'pull' and 'tag'.\n{REAL_KIND}")
+
+
+def _list_images(cluster: LocalCluster, node: Node, is_quiet: bool) -> int:
+    from knarr.ctl.client.images.replication import ids_by_name
+    from knarr.rpc.blocking_client import run_blocking
+
+    ids = run_blocking(ids_by_name(node.files(cluster.layout).runtime_endpoint))
+    rows = {"REF": "ID", **ids}
+    for name in ids if is_quiet else rows:
+        cli.echo(name if is_quiet else f"{name} {rows[name]}")
+    return 0
+
+
+def install_systemctl(cluster: LocalCluster, node: Node) -> None:
+    """Put it on the node's PATH before the host's, unless the user has mounted that directory. Raises OSError."""
+    files = own_files(cluster.layout, cluster.settings, node)
+    script = files.locate("/usr/local/bin/systemctl").host_path
+    if script.is_relative_to(files.tree) and script.parent.is_dir():
+        replace_file(script, SYSTEMCTL, 0o755, durable=False, shared=True)
+
+
+def restart_requested_units(cluster: LocalCluster, node: Node) -> None:
+    """Do what a command has asked of ``systemctl``. Raises CtlError, OSError."""
+    requests = own_files(cluster.layout, cluster.settings, node).locate(REQUESTS).host_path
+    if not requests.is_file():
+        return
+    units = requests.read_text(errors="replace").split()
+    requests.unlink()
+    if "containerd" in units:
+        _apply_runtime_config(cluster, node)
+    if "kubelet" in units:
+        _restart_kubelet(cluster, node)
+
+
+def _apply_runtime_config(cluster: LocalCluster, node: Node) -> None:
+    """The runtimes read these files at each pull, so they need no restart. All nodes share registries.toml."""
+    from knarr.ctl.admin.kind.containerd_patches import Registries
+    from knarr.formats.text import decode_text
+
+    layout = cluster.layout
+    files = own_files(layout, cluster.settings, node)
+    trusted = files.locate(REGISTRY_HOSTS / "_default").host_path
+    for entry in files.locate(LOCAL_CAS).host_path.glob("*.crt"):
+        certificate = files.locate(LOCAL_CAS / entry.name).host_path  # it may be a link on the node
+        trusted.mkdir(parents=True, exist_ok=True)
+        replace_file(trusted / entry.name, certificate.read_bytes(), 0o644)
+    config = files.locate(RUNTIME_CONFIG).host_path
+    if not config.is_file():
+        return
+    try:
+        tables = tomllib.loads(decode_text(layout.registries.read_bytes()))
+    except ValueError as err:
+        raise CtlError(f"{layout.registries} is not valid: {err}") from err
+    registries = Registries(lambda path: str(files.locate(f"/{path}").host_path), tables)
+    before = registries.render()
+    registries.read(str(RUNTIME_CONFIG), config.read_text(errors="replace"))
+    if registries.render() != before:
+        replace_file(layout.registries, registries.render(), 0o600)
+    for warning in registries.warnings:
+        cli.echo(f"WARNING: {warning}", err=True)
+    if registries.warnings:
+        cli.echo(REAL_KIND, err=True)
+
+
+def _restart_kubelet(cluster: LocalCluster, node: Node) -> None:
+    from knarr.ctl.local.host.restart import restart_components
+    from knarr.ctl.local.state.components import kubelet
+    from knarr.ctl.local.state.lock import exclusive
+
+    with exclusive(cluster.layout):
+        asyncio.run(restart_components(cluster, [kubelet(cluster, node)], lambda line: None))

@@ -1,0 +1,125 @@
+"""Gives a new cluster the objects in kube-system that scripts for kind wait for, read and edit.
+
+The pods of coredns and kube-proxy stand for knarr's proxy, which does both jobs (``control/kubelet/componentpods.py``).
+Nothing reads the ConfigMaps, so an admission policy warns about each edit of these objects.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+from knarr.containers.component_records import IMAGE_PREFIX, NAMESPACE
+from knarr.control.api import errors, meta
+from knarr.control.api.cluster.nodes import CONTROL_PLANE
+from knarr.control.api.networking import ingress
+from knarr.control.client import Client
+from knarr.ctl.admin.kind.real_kind import REAL_KIND
+from knarr.ctl.local.host.clients import client_of
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding
+from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Pod
+from knarr.protos.k8s.networking_v1_pb2 import IngressClass
+
+POLICY = "built-in-components.knarr.dev"
+NO_EFFECT = f"this change has no effect: knarr's own proxy serves the cluster's DNS and its Services. {REAL_KIND}"
+COREFILE = """\
+# knarr's proxy serves the cluster's DNS, as this file describes. It does not read the file.
+.:53 {
+    errors
+    ready
+    kubernetes cluster.local in-addr.arpa ip6.arpa {
+       pods insecure
+       fallthrough in-addr.arpa ip6.arpa
+    }
+    forward . /etc/resolv.conf
+}
+"""
+PROXY_CONFIG = """\
+# knarr's proxy serves the Services. It does not read this file.
+apiVersion: kubeproxy.config.k8s.io/v1alpha1
+kind: KubeProxyConfiguration
+"""
+POLL_S = 0.05
+PODS_WAIT_S = 20.0
+
+
+async def install(cluster: LocalCluster, warn: Callable[[str], None]) -> None:
+    """Create the objects. The user's flags may have turned off an API or a controller, so failures are warnings."""
+    async with client_of(cluster) as client:
+        # kind has no default class, so the controller that a project installs gets the Ingresses that name none.
+        annotations = {ingress.DEFAULT_CLASS: None, ingress.FALLBACK_CLASS: "true"}
+        await client.patch(IngressClass, ingress.CLASS, {"metadata": {"annotations": annotations}})
+        try:
+            await asyncio.gather(*map(client.create, _workloads()))
+            if not await _wait_for_dns_pod(client):
+                warn(f"the pod of coredns is not ready: see 'kubectl describe -n {NAMESPACE} deployment/coredns'")
+            for obj in _warning_policy():  # last, or it would be evaluated for the controllers' first writes
+                await client.create(obj)
+        except errors.ApiError as err:
+            warn(f"some objects in {NAMESPACE} are missing: {err}")
+
+
+async def _wait_for_dns_pod(client: Client) -> bool:
+    """``kubectl wait`` fails if no pod has the labels yet."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(PODS_WAIT_S):
+            while True:
+                pods = await client.list(Pod, NAMESPACE, label_selector="k8s-app=kube-dns")
+                if any(map(meta.pod_is_ready, pods.items)):
+                    return True
+                await asyncio.sleep(POLL_S)
+    return False
+
+
+def _workloads() -> Iterator[Any]:
+    dns = _workload("coredns", "kube-dns", "system-cluster-critical", {CONTROL_PLANE: ""})
+    yield Deployment(**dns)
+    yield DaemonSet(**_workload("kube-proxy", "kube-proxy", "system-node-critical", {}))
+    yield ConfigMap(metadata={"name": "coredns", "namespace": NAMESPACE}, data={"Corefile": COREFILE})
+    yield ConfigMap(metadata={"name": "kube-proxy", "namespace": NAMESPACE}, data={"config.conf": PROXY_CONFIG})
+
+
+def _workload(name: str, app: str, priority_class: str, node_selector: dict[str, str]) -> dict[str, Any]:
+    labels = {"k8s-app": app}
+    pod_spec = {
+        "containers": [{"name": name, "image": f"{IMAGE_PREFIX}proxy", "imagePullPolicy": "Never"}],
+        "automountServiceAccountToken": False,
+        "hostNetwork": True,
+        "nodeSelector": node_selector,
+        "priorityClassName": priority_class,
+        "tolerations": [{"operator": "Exists"}],
+    }
+    template = {"metadata": {"labels": labels}, "spec": pod_spec}
+    return {
+        "metadata": {"name": name, "namespace": NAMESPACE, "labels": labels},
+        "spec": {"selector": {"matchLabels": labels}, "template": template},
+    }
+
+
+def _warning_policy() -> Iterator[Any]:
+    """The policy and its binding. They never deny a request."""
+    resources = {"": ["configmaps"], "apps": ["deployments", "deployments/scale", "daemonsets"]}
+    rules = [
+        {
+            "resourceNames": ["coredns", "kube-proxy"],
+            "ruleWithOperations": {
+                "operations": ["UPDATE", "DELETE"],
+                "rule": {"apiGroups": [group], "apiVersions": ["v1"], "resources": names},
+            },
+        }
+        for group, names in resources.items()
+    ]
+    is_unchanged = "object != null && object.?spec == oldObject.?spec && object.?data == oldObject.?data"
+    spec = {
+        "failurePolicy": "Ignore",
+        "matchConstraints": {
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": NAMESPACE}},
+            "resourceRules": rules,
+        },
+        "validations": [{"Expression": is_unchanged, "message": NO_EFFECT}],
+    }
+    yield ValidatingAdmissionPolicy(metadata={"name": POLICY}, spec=spec)
+    binding = {"policyName": POLICY, "validationActions": ["Warn"]}
+    yield ValidatingAdmissionPolicyBinding(metadata={"name": POLICY}, spec=binding)
