@@ -23,7 +23,9 @@ def help_page(root: Group, path: Sequence[str], sections: Sections) -> str:
         command = context.command.get_command(context, name)  # type: ignore[attr-defined]
         context, declared = click.Context(command, info_name=name, parent=context), declared.find(name)
     if isinstance(declared, Group):
-        examples = examples_of(path, [*declared.commands], is_command=declared.default_command is not None)
+        # The default command of a group that also has ``begin`` only prints a version or an error.
+        is_command = declared.default_command is not None and declared.begin is None
+        examples = examples_of(path, [*declared.commands], is_command)
     else:
         examples = examples_of(path)
     return context.get_help() + ("\n  ".join(["\n\nExamples:", *examples]) if examples else "")
