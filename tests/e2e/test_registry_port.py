@@ -11,11 +11,13 @@ import pytest
 from support.rootless_host import Computer
 from support.waiting import until
 
+from knarr.ctl.local.host.port_forwarder.start import borrowed_ports
+
 pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(600),
     pytest.mark.random_order(disabled=True),
-    pytest.mark.needs("newuidmap", "busybox", "curl"),
+    pytest.mark.needs("newuidmap", "busybox", "curl", "ss"),
 ]
 
 OWN_ADDRESS = "127.0.0.1:10262"
@@ -103,17 +105,22 @@ def test_the_registry_takes_the_port_when_it_becomes_free(host: Host) -> None:
     assert host.push("localhost:5000/first")
     assert "first" in host.repositories()
     assert f"KNARR_REGISTRY={OWN_ADDRESS}\n" in host.ctl("env")
+    if not host.is_root:
+        until(lambda: borrowed_ports(host.home / "state/logs") == {"127.0.0.1:5000"}, "the forwarder's report")
 
 
 @pytest.mark.parametrize("published", ["127.0.0.1:5000:5000", "5000:5000"])
 def test_a_container_takes_the_port_and_gets_the_next_push(host: Host, published: str) -> None:
-    assert host.push("localhost:5000/before"), "a connection that stayed open would lead the next push astray"
+    host.wait_for(REGISTRY)
+    assert host.push("localhost:5000/before")  # a connection that stayed open would lead the next push astray
     host.ctl("container", "run", "-d", "--name=mine", "-p", published, "box:1", *server("container"))
-    assert not host.push("localhost:5000/astray"), "the container is not a registry"
-    host.wait_for("container")
-    assert host.push(f"{OWN_ADDRESS}/meanwhile")
-    assert "astray" not in host.repositories()
-    host.ctl("container", "rm", "-f", "mine")
+    try:
+        assert not host.push("localhost:5000/astray"), "the container is not a registry"
+        host.wait_for("container")
+        assert host.push(f"{OWN_ADDRESS}/meanwhile")
+        assert "astray" not in host.repositories()
+    finally:
+        host.ctl("container", "rm", "-f", "mine")
     host.wait_for(REGISTRY)
 
 
@@ -145,22 +152,25 @@ def test_a_mapping_of_another_cluster_takes_the_port(host: Host) -> None:
     assert "astray" not in host.repositories()
 
 
-def test_a_program_gets_even_its_first_connection_while_the_proxy_is_stuck(host: Host) -> None:
-    if not host.is_root:
-        return  # without root, the forwarder needs a socket on the port
-    proxy = host.pid_of("proxy")
-    os.kill(proxy, signal.SIGSTOP)
-    try:
-        with host.program():
-            assert host.get() == "program"
-    finally:
-        os.kill(proxy, signal.SIGKILL)
-    os.kill(host.pid_of("registry"), signal.SIGKILL)
+def test_the_port_changes_hands_although_knarrs_processes_fail(host: Host) -> None:
+    host.wait_for(REGISTRY)
+    owner = host.pid_of("proxy" if host.is_root else "forwarder")
+    registry = host.pid_of("registry")
+    if host.is_root:  # without root, the forwarder needs a socket on the port
+        os.kill(owner, signal.SIGSTOP)
+        try:
+            with host.program():
+                assert host.get() == "program", "even the first connection, although the redirect is still there"
+        finally:
+            os.kill(owner, signal.SIGCONT)
+    os.kill(owner, signal.SIGKILL)
+    os.kill(registry, signal.SIGKILL)
     until(lambda: host.run("ctl", "status", check=False).returncode == 0, "both to restart")
     host.wait_for(REGISTRY)
 
 
 def test_a_flag_moves_the_port(host: Host) -> None:
+    assert "take the cluster down first" in host.run("ctl", "up", "--registry-port=0", check=False).stderr
     host.ctl("down")
     host.ctl("up", "--registry-port=5005")
     assert host.get("localhost:5005") == REGISTRY

@@ -30,8 +30,9 @@ def test_the_registry_binds_only_its_own_port(tmp_path: Path, changes: dict, own
     cluster = LocalCluster(Layout(tmp_path), check(replace(PLAIN, **changes)))
     registry = components.registry(cluster)
     assert registry.listens == [f"127.0.0.1:{own}"]
-    flags = [flag for flag in (*registry.argv, *components.proxy(cluster).argv) if flag.startswith("--borrow")]
-    assert flags == ([f"--borrowed-port={borrowed}", f"--borrow-port={borrowed}={own}"] if borrowed else [])
+    assert f"--borrowed-port={borrowed}" in registry.argv
+    flags = [flag for flag in components.proxy(cluster).argv if flag.startswith("--borrow-port")]
+    assert flags == ([f"--borrow-port={borrowed}={own}"] if borrowed else [])
 
 
 @pytest.mark.parametrize(("port", "error"), [(80, "out of range"), (65536, "out of range"), (2379, "of the store")])

@@ -138,6 +138,7 @@ class Forwarder:
         self._borrowed_signals = Signals(BORROWED)
         self._requested_signals = Signals(REQUESTED)
         self._borrowed: set[int] = set()  # the ports that this cluster has borrowed
+        self._published_borrowed: set[Port] = set()  # those of them that nothing else needs
         self._seen: object = None
         self._published: dict[Port, Port] = {}  # the inward plan without its aliases on ::1
         self._services = ServicePorts(report.parent)
@@ -202,7 +203,7 @@ class Forwarder:
         if not self._services.numbers.keys() <= self._requests:
             self._requests = set(self._services.numbers)
         report["requests"] = sorted(map(str, self._requests))
-        report["borrowed"] = sorted(self._borrowed)
+        report["borrowed"] = sorted(map(str, self._published_borrowed))
         if report != self._reported:
             with suppress(OSError):  # the disk is full, or 'ctl down --purge' has removed the directory
                 replace_file(self._report, json.dumps(report, indent=2) + "\n")
@@ -217,7 +218,8 @@ class Forwarder:
         self._borrowed = loopback_numbers(borrowed)
         self._borrowed_signals.replace(self._borrowed)  # before the port opens, so that no forwarder takes it for fixed
         requested = self._requested_signals.from_others(self._borrowed - loopback_numbers(ports))
-        return ports | plan_borrowed(borrowed, ports | host_ports, requested)
+        self._published_borrowed = plan_borrowed(borrowed, ports | host_ports, requested)
+        return ports | self._published_borrowed
 
     def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         """The cluster sees a client on another host with its own address, and another local user as

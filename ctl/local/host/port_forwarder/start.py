@@ -88,6 +88,13 @@ def accepts_requests(directory: Path) -> bool:
     return False
 
 
+def borrowed_ports(directory: Path) -> set[str]:
+    """The host's ``HOST:PORT`` that the forwarder holds only until something in a cluster needs them."""
+    with suppress(OSError, ValueError):
+        return set(json.loads((directory / REPORT).read_text()).get("borrowed", ()))
+    return set()
+
+
 def knows_borrowed_ports(directory: Path) -> bool:
     """Whether the forwarder publishes both ports of the registry. That of an older release does not."""
     with suppress(OSError, ValueError):
