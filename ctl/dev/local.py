@@ -60,7 +60,7 @@ class LocalService:
                 _stop(self._process)
             if self._has_placeholder and not self._is_over:
                 report_progress(
-                    f"{self._name} has never been built, so nothing serves it until 'ctl dev' has."
+                    f"{self._name} has no image yet: the next 'ctl dev' builds and starts it."
                 )
 
     @property

@@ -64,10 +64,11 @@ def intercept(
     # Arguments may contain secrets, and everyone who may read the pod sees this.
     description = f"{PurePath(command[0]).name} on the host {socket.gethostname()} (ctl intercept, pid {os.getpid()})"
     runtimes.become_root()
+    is_under_dev = INTERCEPT_PARENT_VARIABLE in os.environ
     _exit_with_parent()
     program = Program(command, user, cluster)
     runtimes.set_terms(program.pid, description, rules.forwardable_ports(workload.ports, requested))
-    session = Session(workload, runtimes, program)
+    session = Session(workload, runtimes, program, is_under_dev)
     replica = session.take_over(timeout_s)
     cli.echo(f"{workload.name} is served by {command[0]} on this host", err=True)
     if workload.note:

@@ -35,8 +35,10 @@ GRACE_S = 10
 class Session:
     """The process that runs this holds the lease. Its exit is all that is needed to end the interception."""
 
-    def __init__(self, workload: Workload, runtimes: Runtimes, program: Program) -> None:
+    def __init__(self, workload: Workload, runtimes: Runtimes, program: Program, is_under_dev: bool = False) -> None:
+        """If it ``is_under_dev``, only ``ctl dev`` knows whether the workload has an image to start again."""
         self._workload, self._runtimes, self._program = workload, runtimes, program
+        self._is_under_dev = is_under_dev
         self._selectors: list[dict[str, str]] = []
 
     def take_over(self, timeout_s: float) -> Replica:
@@ -91,7 +93,8 @@ class Session:
         if is_lost:
             cli.echo(f"The program was stopped, because its container of {self._workload.name} was.", err=True)
             return INTERCEPT_LOST_CODE
-        cli.echo(f"The program has exited with code {code}, so {self._workload.name} starts again.", err=True)
+        effect = "" if self._is_under_dev else f", so {self._workload.name} starts again"
+        cli.echo(f"The program has exited with code {code}{effect}.", err=True)
         return code
 
     async def _serve(self, traffic: Traffic, primary: Replica, stand_in: int, program: int) -> None:

@@ -1,10 +1,15 @@
 """Formats the state of the services for the terminal. Pure."""
 
+import re
+import textwrap
 from collections.abc import Sequence
+from pathlib import Path
 
 from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.projects.watch.builder import Build
+
+ERROR_LINES = 3
 
 
 def summary_lines(statuses: Sequence[ServiceStatus], columns: int, lines: int) -> list[str]:
@@ -13,19 +18,38 @@ def summary_lines(statuses: Sequence[ServiceStatus], columns: int, lines: int) -
     If ``lines`` are too few, they share lines.
     """
     if len(statuses) <= lines:
-        return _separate_lines(statuses)
+        return _separate_lines(statuses, columns)
     return _shared_lines(statuses, columns)
 
 
-def _separate_lines(statuses: Sequence[ServiceStatus]) -> list[str]:
+def error_lines(error: str, directory: Path, columns: int) -> list[str]:
+    """A few lines with the project's error, whose cause often follows a path or a line break."""
+    text = " ".join(error.replace(f"{directory}/", "").split())
+    return textwrap.wrap(
+        text, columns, max_lines=ERROR_LINES, placeholder=" ...", break_on_hyphens=False
+    )
+
+
+def _separate_lines(statuses: Sequence[ServiceStatus], columns: int) -> list[str]:
     width = max((len(status.name) for status in statuses), default=0)
     digits = len(str(len(statuses)))
     rows = []
     for number, status in enumerate(statuses, 1):
-        details = _problem_or_urls(status)
-        row = f"{number:{digits}} {status.name:{width}}  {status.state:9}  {details}"
+        row = f"{number:{digits}} {status.name:{width}}  {status.state:9}  "
+        # The row already names the service, and the project's error has its own lines.
+        cause = re.sub(r"^Pod \S+ |(?<=^not deployed): .*", "", _cause(status))
+        row += cause or _whole_urls(status.urls, columns - len(row))
         rows.append(row.rstrip())
     return rows
+
+
+def _whole_urls(urls: Sequence[str], columns: int) -> str:
+    """The URLs that fit, since a part of one would be a link that does not work."""
+    shown: list[str] = []
+    for url in urls:
+        if len(" ".join([*shown, url])) <= columns:
+            shown.append(url)
+    return " ".join(shown) if shown or not urls else "(s shows its URL)"
 
 
 def _shared_lines(statuses: Sequence[ServiceStatus], columns: int) -> list[str]:

@@ -74,6 +74,8 @@ class Builder:
         self._queued: dict[str, set[str]] = {}
         """Each queued service with its bases, in the order of their builds."""
         self._jobs: list[_Job] = []
+        self._warned: dict[str, str] = {}
+        """The first service with each warning. One about the host would otherwise be repeated for each image."""
         self._finished: dict[str, Build] = {}
 
     @property
@@ -202,7 +204,7 @@ class Builder:
             job.lines.append(line)
             if not self._is_quiet:
                 report_progress(f"[{job.name}] {line}")
-            elif line.startswith("warning: "):
+            elif line.startswith("warning: ") and self._warned.setdefault(line, job.name) == job.name:
                 warn(f"{job.name}: {line.removeprefix('warning: ')}")
 
     def _with_own_images(self, project: Project, name: str) -> Project:

@@ -42,6 +42,7 @@ class Shop(BaseHTTPRequestHandler):
 
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # process 1 of a container ignores it by default
+signal.signal(signal.SIGINT, lambda *_: sys.exit())  # Ctrl-C would print a traceback
 server = ThreadingHTTPServer(("", 8080), Shop)
 print("The shop listens on port 8080")
 server.serve_forever()

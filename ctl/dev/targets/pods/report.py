@@ -3,6 +3,7 @@
 It also deletes the stuck pods of a StatefulSet, which would otherwise fail forever.
 """
 
+import re
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -38,6 +39,7 @@ from knarr.rpc.blocking_client import run_blocking
 SCHEDULING_S = 5.0
 """How long a workload may lack pods on nodes before ``why`` is asked."""
 REASONS_SHOWN = 4
+_ERROR_LINE = re.compile(r"(Error|Exception)( \[\w+\])?: |\b(ERROR|FATAL|error:|panic:)")
 
 
 @dataclass(kw_only=True)
@@ -324,6 +326,9 @@ class Reporter:
         details = []
         if response.last_line not in response.summary:
             details.append(f"  Last log line: {response.last_line}")
+        error = find_error_line(response.log_lines)
+        if error and error != response.last_line and error not in response.summary:
+            details.append(f"  Error in the log: {error}")
         for reason in response.reasons[:REASONS_SHOWN]:
             details.append(f"  - {reason.text}")
         text = "\n".join([response.summary, *details])
@@ -358,6 +363,12 @@ class Reporter:
             deletion = self._client.delete(Pod, metadata.name, metadata.namespace, uid=metadata.uid)
             with suppress(errors.NotFound, errors.Conflict):
                 run_blocking(deletion)
+
+
+def find_error_line(log: Sequence[str]) -> str:
+    """The last line that states an error. Node.js and others print a stack after it. Pure."""
+    errors = [line.strip() for line in log if _ERROR_LINE.search(line)]
+    return errors[-1] if errors else ""
 
 
 def _belongs_to(pod: Pod, workload: Key) -> bool:

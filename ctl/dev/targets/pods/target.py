@@ -30,7 +30,7 @@ from knarr.ctl.dev.targets.pods.supplies import can_supply, check_needs, supply
 from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
-from knarr.ctl.dev.targets.status import ServiceStatus
+from knarr.ctl.dev.targets.status import ServiceStatus, State
 from knarr.ctl.local.state.settings import read_settings
 from knarr.ctl.projects.compose.build_order import full_name
 from knarr.ctl.projects.compose.model import Hook
@@ -141,13 +141,16 @@ class PodTarget:
         reported = {service.key: service for service in self._reporter.statuses()}
         is_behind = self._is_behind()
         undeployed = self._deployer.releases.undeployed()
+        failed = self._deployer.releases.failed() if self._loop.error else set()
         statuses: list[ServiceStatus] = []
         for document in filter(template_of, application.documents):
             key = key_of(document)
             images = sorted(providers(application, [document]))
             if key in reported:
                 status = replace(reported.pop(key), images=images)
-                if status.is_settled and (is_behind or key.name in undeployed):
+                if key.name in failed and status.state is not State.FAILED:
+                    status.fail(f"not deployed: {self._loop.error.removeprefix('error: ')}")
+                elif status.is_settled and (is_behind or key.name in undeployed):
                     status.wait("waiting for the deployment")
                 statuses.append(status)
             elif self._will_be_deployed(document, images):

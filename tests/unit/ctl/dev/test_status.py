@@ -1,15 +1,19 @@
 """The state that ``ctl dev`` shows for each service, and which services the command line selects."""
 
 import json
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from knarr.ctl.dev.display.summary import summary_lines
+from knarr.ctl.dev.display.summary import error_lines, summary_lines
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.dev.project.selection import select_services
+from knarr.ctl.dev.targets.pods.helm.releases import condense_error
+from knarr.ctl.dev.targets.pods.report import find_error_line
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.watch.builder import Build
+from knarr.ctl.projects.watch.builder import Build, Builder
 from knarr.ctl.projects.watch.loop import Delay
 
 READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready", ["app"])]
@@ -26,10 +30,51 @@ READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready"
         (READY[:1], {"app": Build(finished_at=1)}, {"app": Delay("waiting")}, "1 api starting waiting"),
         (READY[:1], {"app": Build(finished_at=1)}, {"app": Delay("refused", True)}, "1 api failed refused"),
         ([ServiceStatus("db", "failed", error="it exits\n  - a detail")], {}, {}, "1 db failed it exits"),
+        ([ServiceStatus("db", "failed", error="Pod db-1 is crash-looping")], {}, {}, "1 db failed is crash-looping"),
+        ([ServiceStatus("db", "failed", error="not deployed: a cause")], {}, {}, "1 db failed not deployed"),
+        ([ServiceStatus("a", "ready", urls=["http://" + "a" * 70, "http://b"])], {}, {}, "1 a ready http://b"),
+        ([ServiceStatus("a", "ready", urls=["http://" + "a" * 70])], {}, {}, "1 a ready (s shows its URL)"),
     ],
 )
 def test_each_service_has_one_line(workloads, builds, delays, text):
     assert " ".join(summary_lines(with_builds(workloads, builds, delays), 80, 10)).split() == text.split()
+
+
+def test_the_cause_of_an_error_is_not_cut_off_behind_a_path():
+    directory = Path("/home", "a" * 80)
+    error = f"error: error validating {directory}/k8s/a.yaml:\n  spec.oops: unknown field"
+    assert error_lines(error, directory, 80) == ["error: error validating k8s/a.yaml: spec.oops: unknown field"]
+    assert len(error_lines(error * 9, directory, 80)) == 3 and not error_lines("", directory, 80)
+
+
+@pytest.mark.parametrize(
+    ("text", "condensed"),
+    [
+        ("2 errors occurred:\n\t* a not found\n\t* a not found", "a not found"),
+        ("failed to create: a not found\na not found\nb not found", "failed to create: a not found\nb not found"),
+        ("a not found && a not found", "a not found"),
+        (
+            'unable to build kubernetes objects from release manifest: resource mapping not found for name: "a" '
+            'namespace: "" from "": no matches for kind "A"\nensure CRDs are installed first',
+            'no matches for kind "A"',
+        ),
+    ],
+)
+def test_an_error_of_helm_has_each_cause_once(text, condensed):
+    assert condense_error(text) == condensed
+
+
+def test_the_error_above_a_stack_trace_is_found():
+    log = ["  throw err;", "Error: Cannot find module 'a'", "    at Module._load (loader:1)", "Node.js v20.20.2"]
+    assert find_error_line(log) == log[1]
+    assert not find_error_line(log[2:])
+
+
+def test_a_warning_that_all_builds_have_is_printed_once(capsys):
+    builder = Builder(None, None, "", True, lambda: None)
+    for name in ("api", "web"):
+        builder._log(SimpleNamespace(name=name, lines=[]), "warning: no server for all builds")
+    assert capsys.readouterr().err == "Warning: api: no server for all builds\n"
 
 
 def test_each_change_of_state_is_reported_once():

@@ -14,6 +14,7 @@ Each attempt begins by repairing what the last one has left (``revision.py``), s
 stopped at any moment.
 """
 
+import re
 import tempfile
 import time
 from collections.abc import Collection, Mapping, Sequence
@@ -53,6 +54,11 @@ GRACE_S = 10.0
 """How long helm may continue after a new change, which may fix a stuck hook."""
 WEBHOOK_RETRY_S = 3.0
 """A webhook that is deployed with the application fails helm's requests until its pod is ready."""
+_HELM_NOISE = re.compile(
+    r"\d+ errors? occurred:\s*\* |unable to build kubernetes objects from \w+ manifest: "
+    r'|resource mapping not found for name: "[^"]*" namespace: "[^"]*" from "": '
+    r"|\s*ensure CRDs are installed first"
+)
 
 
 class _Inputs(NamedTuple):
@@ -206,6 +212,14 @@ class Releases:
         names: set[str] = set()
         for state in self._states:
             if not state.is_deployed:
+                names.update(workload.key.name for workload in state.workloads)
+        return names
+
+    def failed(self) -> set[str]:
+        """Those of the ``undeployed`` names whose release is not tried again before a change."""
+        names: set[str] = set()
+        for state in self._states:
+            if not (state.is_deployed or state.is_due or self._is_running(state)):
                 names.update(workload.key.name for workload in state.workloads)
         return names
 
@@ -364,7 +378,7 @@ def _handle_failure(state: _State, err: Exception) -> str:
     if text is None:
         raise err
     name = state.request.release.name
-    cause = text.removeprefix("error: ")
+    cause = condense_error(text.removeprefix("error: "))
     if not is_webhook_failure(cause):
         return f"error: cannot deploy the Helm release {name}: {cause}"
     if not state.not_before:
@@ -372,6 +386,21 @@ def _handle_failure(state: _State, err: Exception) -> str:
     state.is_due = True
     state.not_before = time.monotonic() + WEBHOOK_RETRY_S
     return ""
+
+
+def condense_error(text: str) -> str:
+    """helm's error with each cause once, and without the words that precede it. Pure.
+
+    Its advice to install CRDs is dropped, as it is wrong for a removed API. The needs of the plan
+    have the right one.
+    """
+    text = _HELM_NOISE.sub("", text)
+    lines = [line.removeprefix("\t* ") for line in re.split(r"\n| && ", text)]
+    kept: list[str] = []
+    for line in lines:
+        if not any(earlier.endswith(line) for earlier in kept):
+            kept.append(line)
+    return "\n".join(kept)
 
 
 def _needs_all_workloads(document: Document) -> bool:
