@@ -187,6 +187,7 @@ def _run(context: Context, flags: Flags) -> None:
     if flags.dry_run:
         interview.complete(is_final=True)
         _print_plan(context, interview.selection, run_on, as_json=bool(flags.output))
+        interview.remember(are_builds_ready=False)
         return
     if not flags.down and flags.exec_service is None and flags.reset is None:
         _prepare(context, interview)
@@ -270,7 +271,9 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
     run_on = flags.run_on or ""
     while True:
         try:
-            develop(context, objects.client, objects, interview.selection, run_on, display, local)
+            develop(
+                context, objects, interview.selection, run_on, display, interview.remember, local
+            )
             return
         except UnansweredError as err:
             if not interview.answer(err):

@@ -25,13 +25,14 @@ def has_terminal() -> bool:
         return True
 
 
-def choose(prompt: str, labels: Sequence[str]) -> int:
-    """The index of the label that the user chooses. Enter chooses the first. Raises CtlError."""
+def choose(prompt: str, labels: Sequence[str], has_default: bool) -> int:
+    """The index of the label that the user chooses. The default is the first. Raises CtlError."""
     lines = [f"  {number}) {label}" for number, label in enumerate(labels, 1)]
     report_progress("\n".join([prompt, *lines]))
     numbers = [str(number) for number in range(1, len(labels) + 1)]
+    default = "1" if has_default else ""
     while True:
-        answer = enter("Number [1]:").strip() or "1"
+        answer = enter("Number [1]:" if default else "Number:").strip() or default
         if answer in numbers:
             return numbers.index(answer)
         report_progress(f"Type a number from 1 to {len(labels)}.")

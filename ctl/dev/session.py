@@ -1,6 +1,6 @@
 """One run of ``ctl dev``: chooses the target, and connects it to the loop and the dashboard."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -50,14 +50,18 @@ class Local(NamedTuple):
 
 def develop(
     context: Context,
-    client: Client,
     objects: Objects,
     selection: Selection,
     run_on: str,
     display: Display,
+    on_deployed: Callable[[bool], None],
     local: Local | None = None,
 ) -> None:
-    """Run the edit loop until KeyboardInterrupt. Raises CtlError, ApiError."""
+    """Run the edit loop until KeyboardInterrupt. Raises CtlError, ApiError.
+
+    ``on_deployed`` is called repeatedly, with whether all services that are built are ready.
+    """
+    client = objects.client
     origin = Origin(Path.cwd(), context.current_namespace())
     owner = image_owner(objects.project)
     release = Release(context.layout.kubeconfig, origin.namespace)
@@ -86,7 +90,7 @@ def develop(
     loop.extension = target.extension
     loop.on_prune = target.remove_unused_images
     web = WebStatus(client, objects.project, origin.namespace)
-    dashboard = Dashboard(web, about, loop, target, owns_terminal=not local)
+    dashboard = Dashboard(web, about, loop, target, on_deployed, owns_terminal=not local)
     with _leave_on_interrupt(context, loop, target), ExitStack() as stack:
         stack.enter_context(loop.images.protected(owner))
         stack.enter_context(dashboard.attached(display.is_verbose, display.logs))

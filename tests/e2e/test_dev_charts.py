@@ -10,8 +10,10 @@ from pathlib import Path
 import pytest
 from e2e import test_dev
 from e2e.test_dev import TIMEOUT_S, Directory
+from e2e.test_dev_services import expect_states
 from support import charts, releases
 from support.charts import BOTH_VERSIONS, PASSWORD, mainly_with
+from support.emulated_terminal import in_terminal
 from support.rootless_host import USER
 from support.waiting import until
 
@@ -87,6 +89,7 @@ def test_hooks_and_tests_run_the_built_image_and_a_failed_install_is_repeated(sh
     shop.template("seed", hook("seed", "pre-install", "time.sleep(1); exit(1)", ttlSecondsAfterFinished=1))
     with shop.running(shop.dev) as output:
         output.expect(f"{FAILED}.*pre-install")
+        expect_states(shop, web="failed")
         until(lambda: not shop.get("job/seed"), "the failed hook to expire", TIMEOUT_S)
         assert not shop.get("secret/login")
         shop.template("seed", hook("seed", "pre-install"))
@@ -274,3 +277,47 @@ def test_a_remote_chart_is_installed_in_its_namespace_although_another_release_f
         finally:
             process.kill()
     assert shop.helm("list --short") == "remote\n"
+
+
+@pytest.mark.parametrize("directory", ["chart/templates", pytest.param("k8s", marks=pytest.mark.long)])
+def test_a_first_run_gets_what_it_needs_and_each_printed_url_works(app: Directory, directory: str) -> None:
+    """The workload has no image, and its namespace, its classes and its Secret do not exist."""
+    namespace = app.path.name
+    password = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "db", "key": "password"}}}
+    web = json.loads(workload("web", image="").removeprefix("---"))
+    web["spec"]["template"]["spec"]["volumes"] = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    web["spec"]["template"]["spec"]["containers"][0]["env"] = [password]
+    alone = json.loads(workload("alone", image=namespace).removeprefix("---"))
+    alone["spec"]["template"]["spec"]["containers"][0]["ports"] = [{"containerPort": 8000}]
+    backend = {"service": {"name": "web", "port": {"number": 8000}}}
+    rule = {"host": f"{namespace}.test", "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}
+    objects = [
+        f"---\n{json.dumps(web)}\n---\n{json.dumps(alone)}\n",
+        manifest("PersistentVolumeClaim", "data", spec=CLAIM | {"storageClassName": namespace}),
+        manifest("Service", "web", spec={"selector": {"app": "web"}, "ports": [{"port": 8000}]}),
+        manifest("Ingress", "web", "networking.k8s.io/v1", spec={"ingressClassName": namespace, "rules": [rule]}),
+    ]
+    placed = re.sub(r'"metadata": \{(?="name")', f'"metadata": {{"namespace": "{namespace}-own", ', "".join(objects))
+    app.save(f"{directory}/all.yaml", placed)
+    app.save("chart/Chart.yaml", "{apiVersion: v2, name: needs, version: 1.0.0}")
+    app.host.prepare("ctl up")
+    read_secret = f"ctl get secret db -n {namespace}-own --ignore-not-found -o 'jsonpath={{.data.password}}'"
+
+    with in_terminal([*app.host.as_user, "env", f"--chdir={app.path}", "ctl", "dev"]) as terminal:
+        for prompt in ("Number [1]:", "password (Enter generates one):"):
+            terminal.expect(prompt)
+            terminal.press("\r")
+        for text in ("ingress/web: http://", "of deployment/alone", "2 web    ready"):
+            terminal.expect(text)
+        for url in set(re.findall(r"https?://\S+", terminal.text())):
+            app.expect_page(f"--insecure {url}", "one")
+        assert f"ingressclass/{namespace} created" in terminal.text()
+        terminal.press("q")
+        terminal.process.wait(TIMEOUT_S)
+    generated = app.sh(read_secret)
+    assert "--image '<web>=Dockerfile'" in app.sh("ctl dev --dry-run")
+    assert "secret/db kept" in app.sh("ctl dev --down")
+    assert generated and app.sh(read_secret) == generated
+    app.sh("ctl dev --down --volumes")
+    assert not app.sh(read_secret)
+    app.sh(f"ctl get ingressclass/{namespace} storageclass/{namespace} namespace/{namespace}-own")

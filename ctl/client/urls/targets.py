@@ -61,6 +61,14 @@ def _literal_path(pattern: str) -> str:
     return match[1] if match else ""
 
 
+def _matches(pattern: str, path: str) -> bool:
+    from knarr.control.api.formats.patterns import PatternError, regex  # imported late: few Ingresses need it
+
+    with suppress(PatternError):
+        return regex(pattern).fullmatch(path) is not None
+    return False
+
+
 def _host_addresses(service: Service) -> dict[str, str]:
     """The host's address for the name of each port that ``ctl dev`` has published as a host port."""
     with suppress(ValueError, TypeError):
@@ -140,7 +148,7 @@ def ingress_targets(ingress: Ingress, service: Service | None, nodes: Sequence[s
                 base,
                 hostname=_example_hostname(host),
                 path=quote(literal_path, safe=SAFE_IN_PATH),
-                pattern=path if is_pattern else "",
+                pattern=path if is_pattern and not _matches(path, literal_path or "/") else "",
                 backends=backends,
                 is_on_host=service is not None,
                 is_extra=scheme == "https" and not has_tls,

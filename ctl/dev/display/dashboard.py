@@ -3,13 +3,14 @@
 import os
 import signal
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 from knarr.ctl.dev.display.screen import Screen, is_interactive
-from knarr.ctl.dev.display.summary import summary_lines, table
+from knarr.ctl.dev.display.summary import error_lines, summary_lines, table
 from knarr.ctl.dev.display.web_status import WebStatus, to_document
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.dev.targets.target import Target
@@ -41,12 +42,14 @@ class Dashboard:
         project: Mapping[str, str],
         loop: Loop,
         target: Target,
+        on_deployed: Callable[[bool], None],
         owns_terminal: bool = True,
     ) -> None:
         self._web = web
         self._project = project
         self._loop = loop
         self._target = target
+        self._on_deployed = on_deployed
         self._logs = target.logs
         self._selected = ""
         self._digit = ""
@@ -86,6 +89,8 @@ class Dashboard:
         for status in self._statuses:
             if status.name == self.local and status.state in (State.READY, State.STARTING):
                 status.state = State.LOCAL
+        if self._target.is_deployed:
+            self._on_deployed(all(item.is_settled for item in self._statuses if item.has_build))
         if workloads and not self._selected:
             self._warn_of_unknown_logs([status.name for status in workloads])
         self._draw()
@@ -102,20 +107,21 @@ class Dashboard:
         if self._screen is None:
             return
         columns, lines = self._screen.space()
-        first_error_line = self._loop.error.splitlines()[:1]
-        footer = [*first_error_line, self._format_keys()]
+        footer = [
+            *error_lines(self._loop.error, Path(self._project["directory"]), columns),
+            self._format_keys(),
+        ]
         separator = "-" * (columns - 1)
         summary = summary_lines(self._statuses, columns, lines - len(footer) - 1)
         self._screen.show([separator, *summary, *footer])
 
     def _format_keys(self) -> str:
         selected = self._selected or "all"
-        last_number = len(self._statuses) or 1
         muted = " (off)" if self._logs.is_muted else ""
-        return (
-            f"[{selected}] 1-{last_number} select, a all, r rebuild, x restart, "
-            f"l logs{muted}, q quit, ? help"
-        )
+        keys = f"r rebuild, x restart, l logs{muted}, q quit, ? help"
+        if len(self._statuses) < 2:
+            return keys
+        return f"[{selected}] 1-{len(self._statuses)} select, a all, {keys}"
 
     def _rebuild(self, name: str) -> None:
         """Rebuild a service, or all for an empty name."""

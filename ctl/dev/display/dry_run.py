@@ -26,7 +26,7 @@ from knarr.ctl.dev.plan.steps import (
     shorten,
 )
 from knarr.ctl.dev.project.application import Application, load_compose_project
-from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.choice import Selection, describe_files
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
 from knarr.ctl.dev.project.startup import settle_files
 from knarr.ctl.lib.errors import fail
@@ -92,7 +92,7 @@ def _describe_plan(
         "runsOn": placement.runs_on,
         "runsOnReason": placement.reason,
         "profiles": _list_profiles(application, selection),
-        "build": list(list_builds(application)),
+        "build": list(list_builds(application, selection.images)),
         "releases": [_describe_release(release) for release in application.releases],
         "deploy": list(list_objects(application)),
         "missing": list(list_needs(plan)),
@@ -148,7 +148,7 @@ def _list_reloads(sources: set[Path]) -> list[str]:
 
 
 def _format_plan(plan: dict[str, Any]) -> Iterator[str]:
-    yield f"The application is {', '.join(plan['files'])}, because {plan['reason']}."
+    yield f"The application is {describe_files(plan['files'])}, because {plan['reason']}."
     yield f"It would run {PLACES[plan['runsOn']]}, because {plan['runsOnReason']}."
     if plan["profiles"]:
         yield f"Active profiles: {', '.join(plan['profiles'])}"

@@ -2,6 +2,9 @@
 
 It loads the project without a cluster, and asks what that load lacks, until it lacks nothing. Then
 it makes the offers of ``project/offers.py``. Each question is asked at most once in a run.
+
+A typed value is stored at once, because data may come to depend on it. A choice is stored by
+``remember``, once it has worked, so that a wrong one is not repeated in each later run.
 """
 
 import io
@@ -24,7 +27,7 @@ from knarr.ctl.dev.plan.needs import Need
 from knarr.ctl.dev.plan.placement import PODS, Placement
 from knarr.ctl.dev.plan.plan import Plan, Request, plan_for_pods
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
-from knarr.ctl.dev.project.choice import Selection, choose_files
+from knarr.ctl.dev.project.choice import OTHER_TOOLS, Selection, choose_files
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
 from knarr.ctl.dev.project.offers import NO_OWN_CODE, find_offers, offer_alternatives
 from knarr.ctl.dev.project.questions import (
@@ -70,7 +73,7 @@ class Interview:
     ) -> None:
         """All arguments but the last are those of the command line. Raises CtlError."""
         self._release = Release(NO_CLUSTER, namespace or current_namespace)
-        self._application: Application | None = None
+        self._plan: Plan | None = None
         self._typed = typed
         self._namespace = namespace
         self._run_on = run_on
@@ -83,7 +86,9 @@ class Interview:
             self._answers.variables.clear()
             self._answers.object_values.clear()
             write_answers(self._directory, self._answers)
-        self._choices = self._answers.choices.setdefault(key, Choices())
+        self._stored = self._answers.choices.setdefault(key, Choices())
+        self._choices = replace(self._stored, flags=list(self._stored.flags))
+        """It differs from ``_stored`` in the flags that have yet to work."""
         self._asked: set[str] = set()
         self._may_copy_examples = True
         self._enter_directory()
@@ -112,6 +117,9 @@ class Interview:
 
         Unless it ``is_final``, a load with the cluster follows, which may lack less than this one.
         """
+        for name, note in OTHER_TOOLS.items():
+            if not self._typed.files and Path(name).is_file():
+                report_progress(note)
         if self._has_answers:
             command = self._equivalent_command()
             report_progress(f"Using your earlier answers, which --ask replaces: {command}")
@@ -139,18 +147,25 @@ class Interview:
             self._print_command()
         return is_answered
 
+    def remember(self, are_builds_ready: bool) -> None:
+        """Store the choices that have led to a deployment or a plan.
+
+        Only a service that is ready shows that it was built from the right Dockerfile.
+        """
+        proven = []
+        for flag in self._choices.flags:
+            if are_builds_ready or flag[0] != "--image" or flag in self._stored.flags:
+                proven.append(flag)
+        if proven != self._stored.flags:
+            self._stored.flags = proven
+            write_answers(self._directory, self._answers)
+
     def ask_for_values(self, check_needs: Callable[[Plan], Sequence[Need]]) -> None:
         """Ask for the Secrets and ConfigMaps that the cluster lacks. Raises CtlError, ApiError."""
-        if self._application is None or not prompts.has_terminal():
+        if self._plan is None or not prompts.has_terminal():
             return
-        request = Request(
-            self.selection, Path.cwd(), Placement(PODS), self._release, self._namespace
-        )
-        plan = None
-        with _silently(), any_custom_kind(), suppress(CtlError):  # the real load reports it
-            plan = plan_for_pods(self._application, request)
         stored = self._answers.object_values
-        for need in check_needs(plan) if plan else ():
+        for need in check_needs(self._plan):
             if not need.takes_values or can_supply(need, stored):
                 continue
             values = _enter_values(need, stored.get(str(need.key), {}))
@@ -166,23 +181,24 @@ class Interview:
         """
         directory = Path.cwd()
         release = self._release
-        self._application = None
+        self._plan = None
         with _silently(), any_custom_kind():
             choice = choose_files(self.selection, directory, set())
             try:
                 selection, choice = settle_files(self.selection, directory, release)
                 application = self._load(selection, directory, release)
-                self._application = application
+                request = Request(selection, directory, Placement(PODS), release, self._namespace)
+                with suppress(CtlError):  # other files would not fix the flags
+                    self._plan = plan_for_pods(application, request)
                 return find_offers(application, choice, self.selection, directory)
             except UnansweredError:
                 raise
             except (ChartError, HelmError):  # the chart may lack only the cluster
                 return []
             except (CtlError, OSError, ValueError, LookupError) as err:
-                if choice.is_compose:  # an error in a Compose file is the user's to fix
-                    return []
                 fault = f"error: {err}\nThere is an error in"
-                return offer_alternatives(fault, choice, self.selection, directory)
+                proven = self._typed.with_flags(self._stored.flags)
+                return offer_alternatives(fault, choice, proven, directory)
 
     def _load(self, selection: Selection, directory: Path, release: Release) -> Application:
         project = load_compose_project(selection, directory, set())
@@ -233,10 +249,16 @@ class Interview:
         labels = [option.label for option in question.options]
         if question.refusal:
             labels.append(question.refusal)
-        index = prompts.choose(question.prompt, labels)
+        index = prompts.choose(question.prompt, labels, question.has_default)
         if index >= len(question.options):
             return False
         option = question.options[index]
+        files = {item for item in option.flags if item[0] in ("-f", "-k")}
+        earlier = {item for item in self._choices.flags if item[0] in ("-f", "-k")}
+        if files and not earlier <= files:  # the earlier choices were for files that these replace
+            self._choices.flags = [
+                item for item in self._choices.flags if item[0] == CHANGE_DIRECTORY
+            ]
         new_flags = [flag for flag in option.flags if flag not in self._choices.flags]
         self._choices.flags += new_flags
         self._enter_directory()
@@ -282,7 +304,7 @@ class Interview:
     def _print_command(self) -> None:
         if self._has_answers:
             command = self._equivalent_command()
-            report_progress(f"Your answers are remembered. The same without questions: {command}")
+            report_progress(f"The same without questions: {command}")
 
     def _equivalent_command(self) -> str:
         """It has the names of the variables, but not their values."""

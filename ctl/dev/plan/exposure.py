@@ -1,13 +1,23 @@
-"""Decides which objects of an application have URLs that are worth printing. Pure."""
+"""Decides which objects of an application have URLs, and gives some to those without. Pure."""
 
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 
 from knarr.control.api.serialization.documents import Document
+from knarr.ctl.client.urls.model import scheme_of
 from knarr.ctl.client.urls.published import LOCAL_SUFFIX
-from knarr.ctl.dev.project.documents import WEBHOOK_KINDS, Key, key_of
+from knarr.ctl.dev.project.application import Application
+from knarr.ctl.dev.project.documents import WEBHOOK_KINDS, Key, key_of, template_of, value_at
+from knarr.ctl.dev.project.selection import providers, selects
+from knarr.ctl.dev.project.skaffold.pipeline import Forward
 
 ROUTES = ("Ingress", "HTTPRoute", "GRPCRoute")
 EXTERNAL_TYPES = ("LoadBalancer", "NodePort")
+DEBUGGER_PORTS = (2345, 5005, 5678, 9229, 40000)
+"""The usual ports of Delve, Java, debugpy and Node.
+
+A debugger takes any connection for its client.
+"""
 
 
 def tcp_services(documents: Sequence[Document]) -> list[Document]:
@@ -30,6 +40,54 @@ def exposed_objects(documents: Sequence[Document]) -> Iterator[Document]:
     for service in services:
         if key_of(service).name.endswith(LOCAL_SUFFIX) and service not in external:
             yield service
+
+
+def local_alias(host: str) -> str:
+    """A name for the host of an Ingress that browsers resolve to this host by themselves."""
+    return host if host.rpartition(".")[2] == "localhost" else f"{host}.localhost"
+
+
+def add_local_aliases(documents: Sequence[Document]) -> None:
+    """Repeat each rule of an Ingress for the ``local_alias`` of its host, in place."""
+    for document in documents:
+        rules = value_at(document, "spec", "rules") if document["kind"] == "Ingress" else None
+        if not rules:
+            continue
+        hosts = {rule.get("host") for rule in rules}
+        aliased = [rule for rule in rules if rule.get("host")]
+        copies = [deepcopy(rule) | {"host": local_alias(rule["host"])} for rule in aliased]
+        document["spec"]["rules"] = rules + [rule for rule in copies if rule["host"] not in hosts]
+
+
+def default_forwards(application: Application) -> list[Forward]:
+    """A port forward for each HTTP port of a built workload that nothing else leads to."""
+    if application.is_converted:  # a Compose file says which ports are published
+        return []
+    declared = application.pipeline.forwards if application.pipeline else ()
+    forwards = []
+    for document in application.documents:
+        key = key_of(document)
+        template = template_of(document)
+        if not template or key.kind not in ("Deployment", "StatefulSet", "DaemonSet", "Pod"):
+            continue
+        has_service = any(selects(other, [document]) for other in application.documents)
+        has_forward = any(forward.resource == str(key) for forward in declared)
+        if has_service or has_forward or not providers(application, [document]):
+            continue
+        for number in _http_ports(template):
+            forwards.append(Forward(str(key), key.namespace, number, "127.0.0.1", local_port=0))
+    return forwards
+
+
+def _http_ports(template: Document) -> Iterator[int]:
+    for container in template["spec"]["containers"]:
+        for port in container.get("ports") or ():
+            number = port.get("containerPort")
+            is_tcp = port.get("protocol", "TCP") == "TCP"
+            if not number or not is_tcp or number in DEBUGGER_PORTS:
+                continue
+            if scheme_of(number, port.get("name") or "") == "http":
+                yield number
 
 
 def _is_service_with_ports(document: Document) -> bool:

@@ -8,15 +8,10 @@ from knarr.control.api.networking.dev_names import DOMAIN, DevName
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.urls.model import DEFAULT_PORTS, scheme_of
 from knarr.ctl.client.urls.published import service_name
-from knarr.ctl.dev.plan.exposure import tcp_services
+from knarr.ctl.dev.plan.exposure import DEBUGGER_PORTS, tcp_services
 from knarr.ctl.dev.project.documents import Key, key_of
 from knarr.ctl.projects.names import object_name
 
-DEBUGGER_PORTS = (2345, 5005, 5678, 9229, 40000)
-"""The usual ports of Delve, Java, debugpy and Node.
-
-A debugger takes any connection for its client.
-"""
 LABEL_MAX = 63
 
 

@@ -1,16 +1,17 @@
 """Lists the steps of a plan with their reasons, by the same functions that the edit loop uses."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from os.path import lexists, relpath
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from knarr.control.api.cluster import default_objects
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.dev.plan.exposure import exposed_objects
+from knarr.ctl.dev.plan.exposure import default_forwards, exposed_objects
 from knarr.ctl.dev.plan.needs import HOST_PATH, Found, describe, find_needs
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import Application
+from knarr.ctl.dev.project.discovery.dockerfiles import base_name, repository
 from knarr.ctl.dev.project.documents import Key, containers_of, key_of, template_of
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.build_order import bases_of, in_build_order
@@ -29,7 +30,7 @@ def shorten(location: str) -> str:
     return relpath(location) if location.startswith("/") else location
 
 
-def list_builds(application: Application) -> Iterator[Step]:
+def list_builds(application: Application, image_flags: Sequence[str]) -> Iterator[Step]:
     """The builds in order.
 
     Only the names of their arguments are listed, because the values may be secrets.
@@ -41,7 +42,9 @@ def list_builds(application: Application) -> Iterator[Step]:
         build = services[name]["build"]
         dockerfile = _describe_dockerfile(name, services[name])
         bases = set(bases_of(project, name).values())
-        reason = application.build_reasons.get(name, "its Compose service has a build section")
+        reason = application.build_reasons.get(name) or _compose_reason(
+            project.image_of(name), image_flags
+        )
         yield {
             "service": name,
             "image": project.image_of(name),
@@ -53,6 +56,13 @@ def list_builds(application: Application) -> Iterator[Step]:
             "requires": sorted(bases),
             "reason": reason,
         }
+
+
+def _compose_reason(image: str, image_flags: Sequence[str]) -> str:
+    for flag in image_flags:
+        if repository(flag.partition("=")[0]) in (repository(image), base_name(image)):
+            return f"--image {flag} selects it"
+    return "its Compose service has a build section"
 
 
 def _describe_dockerfile(name: str, service: Service) -> str:
@@ -180,6 +190,8 @@ def list_forwards(application: Application) -> Iterator[Step]:
             for published in service.get("ports", ()):
                 yield _forward(name, published["target"], published.get("published"), reason)
         return
+    for forward in default_forwards(application):
+        yield _forward(forward.resource, forward.port, "", "it has no Service")
     for document in exposed_objects(application.documents):
         spec = document.get("spec") or {}
         kind = spec.get("type", document["kind"])

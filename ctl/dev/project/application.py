@@ -20,13 +20,14 @@ from knarr.ctl.dev.project.discovery.candidates import (
     format_commands,
     require_choice,
 )
-from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles, image_flag
-from knarr.ctl.dev.project.documents import chart_of, images_of
+from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles, image_flag, rank_pairs
+from knarr.ctl.dev.project.documents import chart_of, images_of, name_empty_images
 from knarr.ctl.dev.project.examples import ask_to_create, find_example, find_missing_file
 from knarr.ctl.dev.project.placeholders import is_placeholder, keys_of_placeholder, set_flag
 from knarr.ctl.dev.project.questions import (
     Choose,
     EnterSetting,
+    Flag,
     Question,
     UnansweredError,
     option_for,
@@ -43,6 +44,7 @@ from knarr.ctl.dev.project.skaffold.manifests import (
 from knarr.ctl.dev.project.skaffold.pipeline import Pipeline, pipeline_of
 from knarr.ctl.dev.project.sources import find_manifests, read_documents
 from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX
 from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.model import Service
@@ -176,6 +178,25 @@ def assign_namespaces(documents: Sequence[Document], default: str, required: str
         metadata["namespace"] = declared or default
 
 
+def guessed_flags(application: Application, directory: Path) -> list[Flag]:
+    """The flags for the builds that were guessed, since ``--image`` turns guessing off."""
+    flags = []
+    for image, services in application.services_by_image.items():
+        builder = services[0]
+        if builder in application.build_reasons:
+            dockerfile = dockerfile_of(application.project, builder)
+            flags.append(image_flag(image, dockerfile, directory))
+    return flags
+
+
+def dockerfile_of(project: Project, name: str) -> Path:
+    """The Dockerfile of a service."""
+    build = project.services[name].get("build", {})
+    context = Path(build.get("context", ""))
+    dockerfile = context / build.get("dockerfile", "Dockerfile")
+    return find_dockerfile(context, str(dockerfile)).resolve()
+
+
 def _can_copy_example(path: Path) -> bool:
     """A broken symbolic link seems to be missing, but must not be replaced."""
     return not os.path.lexists(path) and find_example(path) is not None
@@ -277,6 +298,7 @@ def _with_artifacts(pipeline: Pipeline, objects: Objects, directory: Path) -> Ap
     """An artifact provides all images of its repository, except for those pinned by a digest."""
     artifacts = pipeline.artifacts
     builders = builders_of(artifacts)
+    name_empty_images(objects.documents)
     images = images_of(objects.documents)
     services_by_image = {}
     for image in images:
@@ -293,6 +315,8 @@ def _with_artifacts(pipeline: Pipeline, objects: Objects, directory: Path) -> Ap
             "use the same names in the manifests or values"
         )
     environment = pipeline.config.environment
+    for image in filter(is_placeholder, images.keys() - services_by_image.keys()):
+        warn(f"the image {image} is a placeholder: replace it with the name of an artifact")
     return Application(
         project=Project(object_name(directory.name), directory, [], environment, model, {}),
         documents=objects.documents,
@@ -373,12 +397,13 @@ def _check_placeholders(application: Application, selection: Selection, director
     for image in filter(is_placeholder, images_of(application.documents)):
         keys = keys_of_placeholder(image, application.releases)
         services = application.services_by_image.get(image)
-        if services:
+        if services and not selection.images:
             built = application.project.image_of(services[0])
             remedy = f". To name it, specify {_name_flags(keys)}" if keys else ""
             warn(f"the image {image} is a placeholder, so the build {built} runs instead{remedy}")
-        elif image in images_of(needed):
-            questions += _ask_about_placeholder(image, keys, directory)
+        elif not services and image in images_of(needed):
+            guessed = [] if selection.images else guessed_flags(application, directory)
+            questions += _ask_about_placeholder(image, keys, guessed, directory)
     if questions:
         raise UnansweredError(questions)
 
@@ -387,11 +412,13 @@ def _name_flags(keys: Sequence[str]) -> str:
     return " ".join(f"--set {key}=NAME" for key in keys)
 
 
-def _ask_about_placeholder(image: str, keys: Sequence[str], directory: Path) -> list[Question]:
+def _ask_about_placeholder(
+    image: str, keys: Sequence[str], guessed: Sequence[Flag], directory: Path
+) -> list[Question]:
     """Ask for a Dockerfile, or else for the chart's values ``keys``."""
     problem = f"the image {image} is a placeholder"
-    flags = [image_flag(image, path, directory) for path in find_dockerfiles(directory)]
-    options = [option_for(flag) for flag in flags]
+    pairs, has_default = rank_pairs([image], find_dockerfiles(directory), directory)
+    options = [option_for(*guessed, image_flag(image, path, directory)) for _, path in pairs]
     if keys:
         problem += f". To give it a name, specify {_name_flags(keys)}"
     elif not options:
@@ -402,4 +429,5 @@ def _ask_about_placeholder(image: str, keys: Sequence[str], directory: Path) -> 
     elif keys:
         prompt = f"The chart's image {image} is a placeholder. The value of"
         return [EnterSetting(problem, f"{prompt} {key}", key, "") for key in keys]
-    return [Choose(problem, f"The image {image} is a placeholder. What builds it?", options)]
+    prompt = f"The image {image} is a placeholder. What builds it?"
+    return [Choose(problem, prompt, options, has_default=has_default)]

@@ -2,7 +2,9 @@
 
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,7 +31,7 @@ from knarr.ctl.dev.project.documents import (
 )
 from knarr.ctl.dev.project.examples import file_not_found
 from knarr.ctl.dev.project.placeholders import find_switch
-from knarr.ctl.dev.project.subcharts import local_subcharts, refresh_subcharts
+from knarr.ctl.dev.project.subcharts import completed_copy, local_subcharts, refresh_subcharts
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.watch.rules import ALL_FILES
@@ -65,12 +67,9 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
     documents: list[Document] = []
     for number, release in enumerate(named, 1):
         _require_unique_name(release, later=named[number:])
-        if _is_directory(release):
-            is_dry_run = release.kubeconfig == NO_CLUSTER
-            may_change = release.updates_dependencies and not is_dry_run
-            refresh_subcharts(Path(release.chart), may_change)
         try:
-            definitions, objects, unknown = preview_objects(release, str(number))
+            with _with_subcharts(release) as complete:
+                definitions, objects, unknown = preview_objects(complete, str(number))
         except ChartError as err:
             missing = [file for file in release.files() if not os.path.lexists(file)]
             if missing:
@@ -78,6 +77,22 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
             raise
         documents += definitions + objects + unknown
     return Objects(documents, named)
+
+
+@contextmanager
+def _with_subcharts(release: Release) -> Iterator[Release]:
+    """The release to preview. Without a cluster it is a dry run, which changes no file."""
+    if not _is_directory(release):
+        yield release
+        return
+    chart = Path(release.chart)
+    is_dry_run = release.kubeconfig == NO_CLUSTER
+    refresh_subcharts(chart, may_change=release.updates_dependencies and not is_dry_run)
+    if not is_dry_run or not release.updates_dependencies:
+        yield release
+        return
+    with completed_copy(chart) as complete:
+        yield release if complete == chart else replace(release, chart=str(complete))
 
 
 def _require_unique_name(release: Release, later: Sequence[Release]) -> None:

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from os.path import relpath
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -14,6 +15,7 @@ from knarr.ctl.dev.project.discovery.candidates import (
     clear_choice,
     find_candidates,
     format_commands,
+    has_favorite,
     require_choice,
 )
 from knarr.ctl.dev.project.discovery.files import is_compose_file, is_skaffold_file
@@ -26,10 +28,13 @@ from knarr.ctl.projects.compose.loader import NAMES, first_file
 from knarr.ctl.projects.progress import warn
 
 ALTERNATIVES_SHOWN = 5
-TILT_NOTE = (
-    "The Tiltfile is not read, so its tasks and port forwards are missing. 'tilt up' works on this "
-    "cluster, if the Tiltfile allows its context: allow_k8s_contexts('knarr')"
-)
+OTHER_TOOLS = {
+    "Tiltfile": "This project has a Tiltfile, which 'ctl dev' does not read. 'tilt up' works on "
+    "this cluster, if the Tiltfile allows its context: allow_k8s_contexts('knarr')",
+    "devspace.yaml": "This project has a devspace.yaml, which 'ctl dev' does not read. To use it, "
+    "run 'devspace dev' after 'ctl up'.",
+}
+"""What to tell the user of the files of other edit loops."""
 _FIELD_OF_FLAG = {
     "-f": "files",
     "-k": "files",
@@ -136,7 +141,7 @@ class Choice:
 def choose_files(selection: Selection, directory: Path, sources: set[Path]) -> Choice:
     """``sources`` receives the places where files would change the choice. Raises CtlError."""
     if selection.files:
-        choice = _classify(selection.files, "the command line selects it")
+        choice = _classify(selection.files, "you selected it")
     else:
         sources.update(directory / name for name in (*NAMES, *SKAFFOLD_NAMES))
         usual = _find_in_usual_places(selection, directory, sources)
@@ -155,9 +160,16 @@ def has_default_compose_file(directory: Path) -> bool:
     return bool(os.environ.get("COMPOSE_FILE") or first_file(directory, NAMES, warn))
 
 
-def tilt_notes(directory: Path) -> list[str]:
-    """What to tell the user of a Tiltfile, if there is one."""
-    return [TILT_NOTE] if (directory / "Tiltfile").is_file() else []
+def describe_files(names: Iterable[str]) -> str:
+    """Names for a sentence, where a directory must not read like a word or a period."""
+    words = []
+    for name in names:
+        path = name if "://" in name else relpath(name)
+        if path == ".":
+            words.append("this directory")
+        else:
+            words.append(f"the directory {path}" if Path(name).is_dir() else path)
+    return ", ".join(words)
 
 
 def flag_for_file(name: str) -> str:
@@ -174,8 +186,9 @@ def _classify(files: Sequence[str], reason: str) -> Choice:
                 "list them in it, under manifests or requires"
             )
         return Choice(reason, skaffold_file=skaffold_files[0])
-    if any(Path(name).name == "Tiltfile" for name in files):
-        fail(TILT_NOTE)
+    for name in files:
+        if Path(name).name in OTHER_TOOLS:
+            fail(OTHER_TOOLS[Path(name).name])
     compose_files = [name for name in files if is_compose_file(Path(name))]
     manifests = [name for name in files if name not in compose_files]
     return Choice(reason, compose_files, manifests)
@@ -215,14 +228,14 @@ def _search(selection: Selection, directory: Path) -> Choice:
     if candidates:
         options = [candidate.option for candidate in candidates]
         problem = "which application should run? Choose one:"
-        require_choice(problem, options, "Which application should run?")
+        require_choice(problem, options, "Which application should run?", has_favorite(candidates))
     if selection.needs_chart:
         return Choice("")
     _fail_without_application(directory)
 
 
 def _choose_candidate(best: Candidate, alternatives: Sequence[Candidate]) -> Choice:
-    reason = "nothing else was found"
+    reason = "it is the only application in this directory"
     others = ""
     if alternatives:
         reason = "its name and place suit development best"

@@ -242,7 +242,7 @@ def _ask_for_profile(project: Project) -> list[Question]:
     profiles = sorted(names)
     problem = f"no service selected: activate a profile with --profile: {', '.join(profiles)}"
     options = [option_for(("--profile", name)) for name in profiles]
-    return [Choose(problem, "Which profile should run?", options)]
+    return [Choose(problem, "Which profile should run?", options, has_default=len(options) == 1)]
 
 
 def _builds(project: Project) -> list[object]:

@@ -4,21 +4,28 @@ It changes nothing.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice, product
+from collections.abc import Iterator, Sequence
+from itertools import islice
 from os.path import relpath
 from pathlib import Path
 
-from knarr.ctl.dev.project.application import Application
-from knarr.ctl.dev.project.choice import Choice, Selection
+from knarr.ctl.dev.project.application import Application, dockerfile_of, guessed_flags
+from knarr.ctl.dev.project.choice import Choice, Selection, describe_files
 from knarr.ctl.dev.project.compose_files import ComposeFiles
 from knarr.ctl.dev.project.discovery.candidates import (
     Candidate,
     Format,
     find_candidates,
     format_commands,
+    has_favorite,
 )
-from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles, image_flag, is_public
+from knarr.ctl.dev.project.discovery.dockerfiles import (
+    buildable,
+    find_dockerfiles,
+    image_flag,
+    is_public,
+    rank_pairs,
+)
 from knarr.ctl.dev.project.discovery.files import (
     has_compose_name,
     peek_mapping,
@@ -28,11 +35,12 @@ from knarr.ctl.dev.project.discovery.files import (
 from knarr.ctl.dev.project.documents import images_of
 from knarr.ctl.dev.project.placeholders import is_placeholder, keys_of_placeholder
 from knarr.ctl.dev.project.questions import Choose, EnterSetting, Flag, Option, Question, option_for
-from knarr.ctl.projects.build.context import find_dockerfile
+from knarr.ctl.projects.compose.loader import NAMES
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
 
 NO_OWN_CODE = "No service would run the code of this directory, so your edits would have no effect."
+NO_WORKLOAD = "There is no workload in"
 OPTIONS_MAX = 9
 FILES_MAX = 500
 """How many files of a mounted directory are searched for code."""
@@ -46,7 +54,9 @@ def find_offers(
     """The first question's answer may make the others needless."""
     if not application.is_converted:
         questions = _for_objects(application, choice, selection, directory)
-        return [*questions, *_for_placeholders(application, directory)]
+        if questions or selection.images:  # --image would no longer match a renamed placeholder
+            return questions
+        return list(_for_placeholders(application, directory))
     env_files = ComposeFiles(choice, selection, directory, set()).find_offers()
     return [*_for_compose(application.project, selection, directory), *env_files]
 
@@ -85,9 +95,10 @@ def _for_compose(project: Project, selection: Selection, directory: Path) -> Ite
     options = [*overlays, *_building_profiles(project)]
     if dockerfiles and not selection.files:
         options += _other_applications(directory, _file_names(project))
-    options += _building_images(project, dockerfiles, directory)
-    if options:
-        yield _offer_own_code(options)
+    builds, has_likely_build = _building_images(project, dockerfiles, directory)
+    if options or builds:
+        has_default = bool(overlays) or len(options) == 1 or (not options and has_likely_build)
+        yield _offer_own_code([*options, *builds], has_default)
     elif dockerfiles:
         dockerfile = relpath(dockerfiles[0])
         remedy = f"To run {dockerfile}, add a service with a build section to the Compose file."
@@ -102,7 +113,7 @@ def _offer_overlays(project: Project, overlays: Sequence[Option]) -> Choose:
     names = ", ".join(_file_names(project))
     problem = f"The project also has a file for development. To use it, run:{_commands(overlays)}"
     prompt = "The project has a file for development. What should run?"
-    return Choose(problem, prompt, overlays, f"only {names}")
+    return Choose(problem, prompt, overlays, f"only {names}", has_default=True)
 
 
 def _overlays(project: Project) -> Iterator[Option]:
@@ -149,14 +160,14 @@ def _building_profiles(project: Project) -> list[Option]:
 
 def _building_images(
     project: Project, dockerfiles: Sequence[Path], directory: Path
-) -> list[Option]:
-    """An option for each pair of a Dockerfile and an image that may be the project's own."""
+) -> tuple[list[Option], bool]:
+    """``_build_options`` for the images that may be the project's own."""
     files: list[Flag] = []
     if project.directory != directory:
         files = [("-f", name) for name in _file_names(project)]
     images = dict.fromkeys(project.image_of(name) for name in project.services)
     own = [image for image in images if not is_public(image)]
-    return [option_for(*files, flag) for flag in _image_flags(own, dockerfiles, directory)]
+    return _build_options(own, dockerfiles, directory, files)
 
 
 # -- manifests, charts and Skaffold ---------------------------------------------------------------
@@ -167,7 +178,7 @@ def _for_objects(
 ) -> list[Question]:
     images = images_of(application.documents)
     if not images and not application.pipeline:
-        return offer_alternatives("There is no workload in", choice, selection, directory)
+        return offer_alternatives(NO_WORKLOAD, choice, selection, directory)
     pulled = [image for image in images if image not in application.services_by_image]
     unbuilt = [image for image in pulled if not is_public(image)]
     has_builds = bool(application.services_by_image or application.references)
@@ -177,45 +188,55 @@ def _for_objects(
     if not dockerfiles:
         return []
     if has_builds:
-        guessed = _guessed_flags(application, directory)
+        guessed = guessed_flags(application, directory)
         return list(_match_images(unbuilt, dockerfiles, guessed, directory))
+    has_default = False
     if application.pipeline:
         profiles = application.pipeline.config.inactive_profiles()
         options = [option_for(("--profile", name)) for name in profiles]
     elif len(unbuilt) > 1 and len(dockerfiles) > 1:
         return [Question(NO_OWN_CODE, ""), *_match_images(unbuilt, dockerfiles, [], directory)]
     else:
-        flags = _image_flags(unbuilt or images, dockerfiles, directory)
-        options = [option_for(flag) for flag in flags]
+        options, has_default = _build_options(buildable(images), dockerfiles, directory)
     if not selection.files:
         chosen = [relpath(name) for name in choice.files]
         options += _other_applications(directory, chosen)
     if not options:
         return [Question(NO_OWN_CODE, "")]
-    return [_offer_own_code(options)]
+    return [_offer_own_code(options, has_default)]
 
 
 def _unused_dockerfiles(project: Project, directory: Path) -> list[Path]:
-    used = {_dockerfile_of(project, name) for name in project.services}
+    used = {dockerfile_of(project, name) for name in project.services}
     return [path for path in find_dockerfiles(directory) if path not in used]
 
 
 def offer_alternatives(
     fault: str, choice: Choice, selection: Selection, directory: Path
 ) -> list[Question]:
-    """Offer the other candidates, if the files that ``ctl dev`` has chosen have a ``fault``."""
+    """Offer the other candidates, if the chosen files have a ``fault`` and are not the user's."""
     if selection.files:
         return []
-    chosen = [relpath(name) for name in choice.files]
-    options = []
+    chosen = [relpath(name) for name in choice.files or NAMES]
+    others = []
     for candidate in find_candidates(directory):
-        if not candidate.doubt and set(candidate.files).isdisjoint(chosen):
-            options.append(candidate.option)
-    if not options:
+        is_usable = candidate.is_combined or not candidate.doubt
+        # A candidate with the faulty files would fail too, whereas empty ones do no harm.
+        is_other = set(candidate.files).isdisjoint(chosen)
+        has_more = fault == NO_WORKLOAD and set(candidate.files) > set(chosen)
+        if is_usable and (is_other or has_more):
+            others.append(candidate)
+    if not others:
         return []
-    names = ", ".join(chosen)
+    names = describe_files(choice.files) or "the Compose file"
+    options = [candidate.option for candidate in others[:OPTIONS_MAX]]
+    problem = ""  # the load lists the alternatives to files without a workload
+    if fault != NO_WORKLOAD:
+        problem = f"If {names} cannot be fixed, the project also has:{_commands(options)}"
     prompt = f"{fault} {names}. What should run?"
-    return [Choose("", prompt, options[:OPTIONS_MAX], f"{names} anyway")]
+    # An error in a Compose file is more often a recent typo than a reason to run something else.
+    has_default = has_favorite(others) and not choice.is_compose
+    return [Choose(problem, prompt, options, f"{names} anyway", has_default)]
 
 
 def _match_images(
@@ -226,6 +247,14 @@ def _match_images(
     def option(label: str, image: str, path: Path) -> Option:
         return Option(label, [*guessed, image_flag(image, path, directory)])
 
+    def is_likely(image: str, path: Path) -> bool:
+        """Each must suit the other best, or Enter would build all images from one Dockerfile."""
+        rankings = (
+            rank_pairs([image], dockerfiles, directory),
+            rank_pairs(images, [path], directory),
+        )
+        return all(is_clear and pairs[0] == (image, path) for pairs, is_clear in rankings)
+
     names = ", ".join(map(relpath, dockerfiles))
     problem = (
         f"{', '.join(images)} would be pulled, and no image is built from {names}. "
@@ -233,31 +262,16 @@ def _match_images(
     )
     if len(images) <= len(dockerfiles):
         for image in images:
-            options = [option(relpath(path), image, path) for path in dockerfiles]
+            pairs, _ = rank_pairs([image], dockerfiles, directory)
+            options = [option(relpath(path), image, path) for _, path in pairs]
             prompt = f"Which Dockerfile builds {image}?"
-            yield Choose(problem, prompt, options, "none: pull the image")
+            yield Choose(problem, prompt, options, "none: pull the image", is_likely(*pairs[0]))
         return
     for path in dockerfiles:
-        options = [option(image, image, path) for image in images]
-        yield Choose(problem, f"Which image does {relpath(path)} build?", options, "none")
-
-
-def _guessed_flags(application: Application, directory: Path) -> list[Flag]:
-    """The flags for the builds that were guessed, since ``--image`` turns guessing off."""
-    flags = []
-    for image, services in application.services_by_image.items():
-        builder = services[0]
-        if builder in application.build_reasons:
-            dockerfile = _dockerfile_of(application.project, builder)
-            flags.append(image_flag(image, dockerfile, directory))
-    return flags
-
-
-def _dockerfile_of(project: Project, name: str) -> Path:
-    build = project.services[name].get("build", {})
-    context = Path(build.get("context", ""))
-    dockerfile = context / build.get("dockerfile", "Dockerfile")
-    return find_dockerfile(context, str(dockerfile)).resolve()
+        pairs, _ = rank_pairs(images, [path], directory)
+        options = [option(image, image, path) for image, _ in pairs]
+        prompt = f"Which image does {relpath(path)} build?"
+        yield Choose(problem, prompt, options, "none", is_likely(*pairs[0]))
 
 
 def _for_placeholders(application: Application, directory: Path) -> Iterator[Question]:
@@ -273,16 +287,21 @@ def _for_placeholders(application: Application, directory: Path) -> Iterator[Que
 # -- both -----------------------------------------------------------------------------------------
 
 
-def _image_flags(images: Iterable[str], dockerfiles: Sequence[Path], directory: Path) -> list[Flag]:
-    """A flag for each pair of an image and a Dockerfile."""
-    return [image_flag(image, path, directory) for image, path in product(images, dockerfiles)]
+def _build_options(
+    images: Sequence[str], dockerfiles: Sequence[Path], directory: Path, files: Sequence[Flag] = ()
+) -> tuple[list[Option], bool]:
+    """An option for each result of ``rank_pairs``, and whether the first is the likeliest."""
+    pairs, has_default = rank_pairs(images, dockerfiles, directory)
+    flags = [image_flag(image, path, directory) for image, path in pairs]
+    return [option_for(*files, flag) for flag in flags], has_default
 
 
-def _offer_own_code(options: Sequence[Option]) -> Choose:
+def _offer_own_code(options: Sequence[Option], has_default: bool) -> Choose:
     by_label = {option.label: option for option in options}
     shown = list(by_label.values())[:OPTIONS_MAX]
     problem = f"{NO_OWN_CODE} To run it, choose one:{_commands(shown)}"
-    return Choose(problem, f"{NO_OWN_CODE} What should run?", shown, "the published images")
+    prompt = f"{NO_OWN_CODE} What should run?"
+    return Choose(problem, prompt, shown, "the published images", has_default or len(shown) == 1)
 
 
 def _other_applications(directory: Path, chosen: Sequence[str]) -> list[Option]:

@@ -42,6 +42,8 @@ class Choose(Question):
 
     options: Sequence[Option]
     refusal: str = ""
+    has_default: bool = False
+    """Whether the first option is likelier than each other one, so that Enter may choose it."""
 
 
 @dataclass(frozen=True)

@@ -79,13 +79,13 @@ def find_charts(directory: Path) -> list[str]:
             charts += sorted(file.parent for file in parent.glob(f"*/{CHART_FILE}"))
     names = [str(chart.relative_to(directory)) for chart in charts]
     if len(names) > 1:
-        # The first is the default answer.
         names.sort(key=lambda name: Path(name).name != directory.name)
+        has_default = Path(names[0]).name == directory.name
         flags = [("-f", name) for name in names]
         options = [option_for(flag) for flag in flags]
         options.append(option_for(*flags, note="all of them"))
         problem = "which Helm chart is the application? Choose one:"
-        require_choice(problem, options, "Which Helm chart should run?")
+        require_choice(problem, options, "Which Helm chart should run?", has_default)
     return names
 
 

@@ -18,7 +18,7 @@ from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.dev.project.application import Application, load_application
-from knarr.ctl.dev.project.choice import Choice, Selection, choose_files, flag_for_file, tilt_notes
+from knarr.ctl.dev.project.choice import Choice, Selection, choose_files, flag_for_file
 from knarr.ctl.dev.project.documents import PROJECT, SKAFFOLD, Key, key_of
 from knarr.ctl.dev.project.skaffold.config import load_config
 from knarr.ctl.dev.project.skaffold.schema import UnsupportedError
@@ -37,9 +37,6 @@ def settle_files(
 
     ``find_own`` is ``own_annotations``, if there is a cluster.
     """
-    if not selection.files:
-        for note in tilt_notes(directory):
-            report_progress(note)
     choice = choose_files(selection, directory, set())
     is_requested = bool(selection.files or selection.profiles or selection.modules)
     if choice.skaffold_file and not is_requested and not choice.is_searched:

@@ -4,7 +4,7 @@ helm deploys whatever is in that directory, and checks only the names. So an edi
 versioned subchart would keep its old content. A dependency in a local directory is packaged again
 if it differs, which needs no network. Others are downloaded by helm if charts/ lacks the version
 that Chart.yaml or Chart.lock names. If that fails, or if the files must not be changed, a warning
-names the outdated subchart.
+names the outdated subchart. Without a cluster, a missing one is fetched into a temporary copy.
 """
 
 import json
@@ -14,6 +14,7 @@ import shutil
 import tarfile
 import tempfile
 from collections.abc import Iterator, Sequence
+from contextlib import chdir, contextmanager
 from os.path import relpath
 from pathlib import Path
 
@@ -28,7 +29,6 @@ from knarr.ctl.dev.project.chart_dependencies import (
     read_dependencies,
 )
 from knarr.ctl.dev.project.discovery.files import peek_mapping
-from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.progress import report_progress, warn
 
 
@@ -46,6 +46,35 @@ def local_subcharts(chart: Path) -> list[Path]:
 
     visit(chart)
     return found
+
+
+@contextmanager
+def completed_copy(chart: Path) -> Iterator[Path]:
+    """The chart if it has all its dependencies, or else a copy that does. Raises CtlError."""
+    directories = [*local_subcharts(chart), chart.resolve()]
+    dependents = [path for path in directories if read_dependencies(path, DEPENDENCY_FILES)]
+    if not any("missing" in _list_statuses(path).values() for path in dependents):
+        yield chart
+        return
+    warn(f"{relpath(chart)} lacks dependencies, which a dry run adds only to a temporary copy")
+    with tempfile.TemporaryDirectory(prefix="knarr-chart-") as scratch:
+        root = Path(scratch).resolve()
+
+        def copy_of(path: Path) -> Path:
+            """The whole path is repeated, so that relative paths between charts stay valid."""
+            return root / path.relative_to(path.anchor)
+
+        ignore = shutil.ignore_patterns(".git", ".venv", "node_modules")
+        for directory in directories:
+            shutil.copytree(directory, copy_of(directory), ignore=ignore, dirs_exist_ok=True)
+        copy = copy_of(chart.resolve())
+        working_directory = copy_of(Path.cwd())
+        working_directory.mkdir(parents=True, exist_ok=True)
+        # A dependency with an absolute path leads out of the copy, and must not be changed.
+        is_contained = all(path.is_relative_to(root) for path in local_subcharts(copy))
+        with chdir(working_directory):  # the messages then have the project's own paths
+            refresh_subcharts(copy, may_change=is_contained)
+        yield copy
 
 
 def refresh_subcharts(chart: Path, may_change: bool) -> None:
@@ -130,7 +159,8 @@ def _download(chart: Path, may_change: bool) -> None:
     except HelmError as err:
         remedy = f"Fix that, and run: {_command('build', chart)}"
         if is_missing:
-            fail(f"the dependencies of {relpath(chart)} are missing: {err}\n{remedy}")
+            text = f"the dependencies of {relpath(chart)} are missing: {err}\n{remedy}"
+            raise ChartError(text) from err
         warn(f"{problem}, so the one that is there is deployed: {err}\n{remedy}")
 
 

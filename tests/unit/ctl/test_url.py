@@ -121,6 +121,15 @@ def test_an_ingress_that_redirects_has_only_https() -> None:
     assert "--connect-to x.a.test:443:lb.test:443 https://x.a.test/api" in Url(target, target.sockets[0]).notes()[0]
 
 
+@pytest.mark.parametrize(("pattern", "is_noted"), [("/?(.*)", False), ("/api(/|$)(.*)", False), ("/v[0-9]+", True)])
+def test_an_expression_is_noted_only_if_the_url_does_not_match_it(pattern: str, is_noted: bool) -> None:
+    rule = {"http": {"paths": [{"path": pattern, "backend": {"service": {"name": "web"}}}]}}
+    ingress = from_json(manifest("Ingress", "shop", "networking.k8s.io/v1", rules=[rule]))
+    ingress.status.loadBalancer.ingress.add(hostname="lb.test")
+    [target] = targets.ingress_targets(ingress, None, ())
+    assert bool(Url(target, target.sockets[0]).notes()) == is_noted
+
+
 # -- the shell -------------------------------------------------------------------------------------------------------
 
 

@@ -142,7 +142,7 @@ def find_candidates(root: Path) -> list[Candidate]:
     found += [Candidate(Format.CHART, (path,)) for path in top_charts]
 
     found = [_relative_to(candidate, root) for candidate in found]
-    combined = list(_combine_services(found, root))
+    combined = [*_combine_services(found, root), *_combine_tiers(found, root)]
     single = [_with_subproject(candidate, root) for candidate in found]
     return sorted(combined + single, key=lambda candidate: candidate.rank)
 
@@ -160,6 +160,15 @@ def clear_choice(candidates: Sequence[Candidate]) -> Candidate | None:
     return choice
 
 
+def has_favorite(candidates: Sequence[Candidate]) -> bool:
+    """Whether the first of ``find_candidates`` has no equal, and may be for development. Pure."""
+    first, *others = candidates
+    is_suitable = first.is_combined or not (
+        first.doubt or _has_word(first.paths[-1], _OTHER_PURPOSE)
+    )
+    return is_suitable and all(other.rank != first.rank for other in others)
+
+
 def format_commands(commands: Sequence[str], limit: int = COMMANDS_SHOWN) -> str:
     """Indented lines, each with a line break before it. Pure."""
     lines = list(commands[:limit])
@@ -168,10 +177,14 @@ def format_commands(commands: Sequence[str], limit: int = COMMANDS_SHOWN) -> str
     return "".join(f"\n  {line}" for line in lines)
 
 
-def require_choice(problem: str, options: Sequence[Option], prompt: str) -> NoReturn:
+def require_choice(
+    problem: str, options: Sequence[Option], prompt: str, has_default: bool = False
+) -> NoReturn:
     """Raise UnansweredError. Its message lists the commands of the options after ``problem``."""
     commands = format_commands([option.label for option in options])
-    raise UnansweredError([Choose(problem + commands, prompt, options[:COMMANDS_SHOWN])])
+    has_default = has_default or len(options) == 1
+    question = Choose(problem + commands, prompt, options[:COMMANDS_SHOWN], has_default=has_default)
+    raise UnansweredError([question])
 
 
 def _has_word(name: object, pattern: re.Pattern[str]) -> bool:
@@ -194,15 +207,34 @@ def _combine_services(candidates: Sequence[Candidate], root: Path) -> Iterator[C
     """
     for kind in (Format.MANIFESTS, Format.CHART):
         paths = _deployment_directories(candidates, kind)
-        names = []
-        for path in paths:
-            for file in (root / path).glob("*.y*ml"):
-                names += _workload_names(file)
         built = {path.parent for path in paths if _has_dockerfile(root / path.parent)}
         # Workloads of one name would overwrite each other, so their directories are alternatives.
-        if len(built) > 1 and not _has_duplicates(names):
+        if len(built) > 1 and not _has_duplicates(_workloads_in(paths, root)):
             doubt = "" if (root / ".git").exists() else "if these are one application"
             yield Candidate(kind, tuple(paths), doubt, is_combined=True)
+
+
+def _combine_tiers(candidates: Sequence[Candidate], root: Path) -> Iterator[Candidate]:
+    """Combine sibling directories such as cluster/api and cluster/db, which may be examples too."""
+    siblings: dict[tuple[Format, Path], list[Path]] = defaultdict(list)
+    for candidate in candidates:
+        path, *others = candidate.paths
+        is_variant = _has_word(path.name, _DEVELOPMENT) or _has_word(path, _OTHER_PURPOSE)
+        if path.parts and not (others or candidate.doubt or is_variant or path.name == "base"):
+            siblings[candidate.format, path.parent].append(path)
+    for (kind, _), paths in siblings.items():
+        if kind not in (Format.MANIFESTS, Format.CHART) or len(paths) < 2:
+            continue
+        if not _has_duplicates(_workloads_in(paths, root)):
+            yield Candidate(kind, tuple(paths), "if these are one application", is_combined=True)
+
+
+def _workloads_in(directories: Sequence[Path], root: Path) -> list[str]:
+    names = []
+    for directory in directories:
+        for file in (root / directory).glob("*.y*ml"):
+            names += _workload_names(file)
+    return names
 
 
 def _deployment_directories(candidates: Sequence[Candidate], kind: Format) -> list[Path]:

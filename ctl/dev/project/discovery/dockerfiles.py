@@ -34,6 +34,9 @@ _PUBLIC = re.compile(
     "|localstack"
 )
 """Images that applications commonly run beside their own."""
+_STAND_INS = ("nginx", "caddy", "busybox", "alpine")
+"""Public images that a generated chart or manifest has in place of the project's own."""
+_COMMON_WORDS = {"dockerfile", "containerfile", "docker", "src", "service", "svc", "app", "image"}
 
 
 class ImageSource(NamedTuple):
@@ -72,6 +75,29 @@ def base_name(image: str) -> str:
 def is_public(image: str) -> bool:
     """Whether an image has a well-known name, such as postgres."""
     return bool(_PUBLIC.fullmatch(base_name(image)))
+
+
+def buildable(images: Collection[str]) -> list[str]:
+    """Those of the images that may be the project's own. A database's is not."""
+    own = [image for image in images if not is_public(image)]
+    return own or [image for image in images if base_name(image) in _STAND_INS]
+
+
+def rank_pairs(
+    images: Sequence[str], dockerfiles: Sequence[Path], root: Path
+) -> tuple[list[tuple[str, Path]], bool]:
+    """Each pair of an image and a Dockerfile, by the words that their names share. Pure.
+
+    The second result is whether the first pair shares more than any other.
+    """
+
+    def count_shared(pair: tuple[str, Path]) -> int:
+        image, dockerfile = pair
+        words = words_of(f"{_name_of(dockerfile)} {relpath(dockerfile, root)}")
+        return len(set(words) & set(words_of(base_name(image))) - _COMMON_WORDS)
+
+    pairs = sorted(product(images, dockerfiles), key=count_shared, reverse=True)
+    return pairs, len(pairs) < 2 or count_shared(pairs[0]) > count_shared(pairs[1])
 
 
 def image_flag(image: str, dockerfile: Path, root: Path) -> Flag:
@@ -313,15 +339,15 @@ def _match_only_dockerfile(
             reason = "it is the only image that is not a well-known public one"
             return dict.fromkeys(own, _Match(dockerfile, reason))
     main = find_dockerfile(root, None)
-    if main.is_file():
-        _ask_for_image(main, images, own, root)
+    if main.is_file() and buildable(images):
+        _ask_for_image(main, buildable(images), root)
     if paths and own:
         names = ", ".join(relpath(path, root) for path in paths)
         warn(
             f"no image is built, because none of {', '.join(own)} is named after a Dockerfile. "
             f"Specify --image NAME=PATH for each; the project has {names}"
         )
-    else:
+    elif not paths:
         warn(
             f"no image is built, because {root} has no Dockerfile: "
             "specify one with --image NAME=DIR"
@@ -329,17 +355,15 @@ def _match_only_dockerfile(
     return {}
 
 
-def _ask_for_image(
-    dockerfile: Path, images: Sequence[str], own: Sequence[str], root: Path
-) -> NoReturn:
-    """Raise CtlError. The options are the ``own`` images, which are not public, or else all."""
-    names = ", ".join(images) or "there is none"
-    problem = f"which image does the Dockerfile build? Specify one with --image: {names}"
-    if not images:
-        fail(problem)
-    flags = dict.fromkeys(image_flag(image, dockerfile, root) for image in own or images)
+def _ask_for_image(dockerfile: Path, images: Sequence[str], root: Path) -> NoReturn:
+    """Raise UnansweredError."""
+    problem = (
+        f"which image does the Dockerfile build? Specify one with --image: {', '.join(images)}"
+    )
+    pairs, has_default = rank_pairs(images, [dockerfile], root)
+    flags = dict.fromkeys(image_flag(image, dockerfile, root) for image, _ in pairs)
     options = [option_for(flag) for flag in flags]
-    require_choice(problem, options, "Which image does the Dockerfile build?")
+    require_choice(problem, options, "Which image does the Dockerfile build?", has_default)
 
 
 def _command(image: str, dockerfile: Path, root: Path) -> str:

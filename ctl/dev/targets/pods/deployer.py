@@ -10,6 +10,7 @@ from copy import deepcopy
 from knarr.control.api.serialization.documents import Document
 from knarr.control.insight.progress import WAITING
 from knarr.ctl.client.context import Context
+from knarr.ctl.dev.plan.exposure import add_local_aliases
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import (
@@ -152,6 +153,7 @@ class Deployer:
         versions = self._versions.current()
         if not application.is_converted:
             name_empty_images(documents)
+            add_local_aliases(documents)
             self._prefer_local_images(documents)
             insert_references(documents, application.builders, versions)
         all_documents = [*settings, *documents]

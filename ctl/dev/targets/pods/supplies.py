@@ -27,6 +27,8 @@ Values = Mapping[str, Mapping[str, str]]
 
 async def check_needs(objects: Objects, has_node_files: bool, plan: Plan) -> list[Need]:
     """What the plan lacks in the cluster. Raises ApiError."""
+    if plan.unknown_objects:  # their definitions may have been installed since the last check
+        await objects.client.learn()
     cluster = {}
     for need in find_needs(plan, {}):
         found = await _look_up(objects, has_node_files, need)

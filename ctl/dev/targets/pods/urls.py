@@ -11,7 +11,7 @@ from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.lookup import object_urls
 from knarr.ctl.client.urls.model import NeedsPortForwardError, Url
-from knarr.ctl.dev.plan.exposure import ROUTES, exposed_objects
+from knarr.ctl.dev.plan.exposure import ROUTES, exposed_objects, local_alias
 from knarr.ctl.dev.plan.https_names import web_ports
 from knarr.ctl.dev.project.documents import Key, key_of
 from knarr.ctl.dev.targets.https import HttpsNames
@@ -140,15 +140,23 @@ class Urls:
             self._unannounced[key] = math.inf  # keep trying, without another warning
 
     def _print_urls(self, key: Key, urls: Sequence[Url]) -> None:
-        texts = [str(url) for url in urls]
+        texts = [str(url) for url in urls if url.is_sufficient]
         self._urls[key] = list(dict.fromkeys(texts))
         for text in self._urls[key]:
             report_progress(f"{key}: {text}")
-        notes: list[str] = []
-        for url in urls:
-            notes += url.notes()
-        for note in dict.fromkeys(notes):
-            report_progress(note)
+        for note in _explain_others(urls):
+            report_progress(f"{key}: {note}")
+
+
+def _explain_others(urls: Sequence[Url]) -> list[str]:
+    """What the URLs need that do not work as they are, unless an alias of their host does."""
+    working = {(url.target.hostname, url.target.path) for url in urls if url.is_sufficient}
+    notes = []
+    for url in urls:
+        has_alias = (local_alias(url.target.hostname), url.target.path) in working
+        if not has_alias or url.target.method or url.target.headers:
+            notes += [note.removeprefix("note: ") for note in url.notes()]
+    return list(dict.fromkeys(notes))
 
 
 def _find_services(documents: Mapping[Key, Document], pods: Sequence[Pod]) -> list[Key]:

@@ -7,6 +7,7 @@ import sys
 import pytest
 from support.dev_plans import deployed, plan_of, pod, write
 
+from knarr.ctl.dev.display.dry_run import print_plan
 from knarr.ctl.dev.project.application import load_application
 from knarr.ctl.dev.project.choice import Selection, choose_files
 from knarr.ctl.lib.errors import CtlError
@@ -132,6 +133,17 @@ def test_flags_name_any_dockerfile_and_any_compose_file():
     assert (build["dockerfile"], build["context"]) == ("ci/recipe", ".")
     assert plan_of({}, files=["x.txt"])["forward"][0]["localPort"] == "8080"
     assert not plan_of({}, files=["x.txt", "y.yml"])["forward"]
+
+
+def test_the_reason_for_a_build_names_the_flag_that_causes_it():
+    (build,) = plan_of({"compose.yaml": COMPOSE, "Dockerfile": ""}, images=["web"])["build"]
+    assert build["reason"] == "--image web selects it"
+
+
+def test_a_directory_is_called_one(capsys):
+    write({"a.yaml": pod("a")})
+    print_plan(Selection(files=["."]), "default", False, "", as_json=False)
+    assert capsys.readouterr().out.startswith("The application is this directory, because you selected it.")
 
 
 def test_a_dry_run_needs_no_cluster_and_changes_nothing(tmp_path):

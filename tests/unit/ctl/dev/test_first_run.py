@@ -23,6 +23,7 @@ from knarr.ctl.lib.errors import CtlError
 
 PULLED = "services: {web: {image: me/shop}, db: {image: postgres}}"
 SECRET = "services: {web: {image: a, environment: {A: '${DB_PASSWORD:?}'}}}"
+NAMESPACE = "{apiVersion: v1, kind: Namespace, metadata: {name: a}}"
 CHART = {
     "chart/Chart.yaml": "{apiVersion: v2, name: shop, version: 1.0.0}",
     "chart/templates/a.yaml": pod("web", "IMAGE").replace("IMAGE", "{{ .Values.image.repository }}:1"),
@@ -40,9 +41,12 @@ def shop(tmp_path, monkeypatch):
 
 @pytest.fixture
 def run(monkeypatch, shop):
-    """Run the questions with these lines as the input, which must all be read. None stands for no terminal."""
+    """Run the questions with these lines as the input, which must all be read. None stands for no terminal.
 
-    def run(lines, asks_again=False, check_needs=lambda plan: [], **flags):
+    ``is_ready`` is whether the services then become ready, or None if nothing is deployed.
+    """
+
+    def run(lines, asks_again=False, check_needs=lambda plan: [], is_ready=True, **flags):
         monkeypatch.chdir(shop)
         monkeypatch.setattr(prompts, "has_terminal", lambda: lines is not None)
         monkeypatch.setattr(prompts, "_without_echo", nullcontext)
@@ -51,6 +55,8 @@ def run(monkeypatch, shop):
         interview.complete(is_final=True)
         interview.ask_for_values(check_needs)
         assert not sys.stdin.read()
+        if is_ready is not None:
+            interview.remember(is_ready)
         return interview.selection
 
     return run
@@ -126,6 +132,96 @@ def test_an_answer_is_applied_printed_and_remembered(run, capsys, files, lines, 
     for later in ([], None):
         assert builds(run(later)) == built
         assert command in capsys.readouterr().err
+
+
+def services_in(*directories):
+    files = {f"src/{name}/Dockerfile": "" for name in directories}
+    return files | {f"k8s/{name}.yaml": pod(name, f"me/{name}") for name in ("billing", "stock")}
+
+
+def dockerfiles(selection):
+    services = load_application(selection, Path.cwd(), set()).project.services
+    return {name: Path(service["build"]["context"]).name for name, service in services.items()}
+
+
+def test_enter_chooses_the_dockerfile_whose_name_is_closest(run):
+    write(services_in("billing-service", "stock-service"))
+    assert dockerfiles(run(["", ""])) == {"billing": "billing-service", "stock": "stock-service"}
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        services_in("one", "two"),
+        services_in("billing-and-stock", "two"),
+        {"docker/a.yml": PULLED, "docker/b.yml": PULLED},
+        {"compose.prod.yml": PULLED, "k8s/prod/a.yaml": pod("a")},
+        {"charts/a/Chart.yaml": "", "charts/b/Chart.yaml": ""},
+        {"Dockerfile": "", "a.yaml": pod("a", "x", "y")},
+        {"compose.yml": "services: {a: {image: a, profiles: [x]}, b: {build: ., profiles: [y]}}"},
+        {"compose.yml": "services: [", "k8s/a.yaml": pod("a")},
+    ],
+)
+def test_enter_chooses_nothing_if_no_answer_is_the_likeliest(run, capsys, files):
+    write(files)
+    with pytest.raises(CtlError, match="the input ended"):
+        run([""])
+    assert "Number: Type a number" in capsys.readouterr().err
+
+
+def test_the_answer_for_a_placeholder_keeps_the_other_builds(run):
+    write({"k8s/a.yaml": pod("a", "api", "<IMAGE>"), "api/Dockerfile": "", "front/Dockerfile": ""})
+    assert builds(run(["2"])) == ["api", "front"]
+
+
+@pytest.mark.needs("helm")
+def test_a_placeholder_that_an_answer_builds_is_not_renamed(run):
+    write(CHART | {"chart/values.yaml": "image: {repository: <NAME>}", "a/Dockerfile": "", "b/Dockerfile": ""})
+    assert builds(run(["2"])) == ["b"]
+
+
+def test_a_dockerfile_is_not_offered_for_a_database(run):
+    write({"Dockerfile": "", "k8s/a.yaml": pod("a", "postgres", "redis")})
+    assert not builds(run([]))
+
+
+def test_a_choice_is_remembered_only_once_it_has_worked(run):
+    write({"ops/a/k.yaml": pod("a", "x", "y"), "ops/b/k.yaml": pod("a"), "Dockerfile": ""})
+    run(["1", "2"], is_ready=None)
+    run(["1", "2"], is_ready=False)
+    assert builds(run(["1"])) == ["x"]
+    assert builds(run([], is_ready=False)) == builds(run([])) == ["x"]
+
+
+def test_the_other_candidates_are_offered_if_the_chosen_one_has_an_error(run):
+    write({"ops/a/k.yaml": pod("a").replace('"spec"', '"oops": 1, "spec"'), "ops/b/k.yaml": pod("a")})
+    assert run(["1", ""]).files == ["ops/b"]
+
+
+def test_without_a_terminal_the_other_candidates_are_listed(run, capsys):
+    write({"k8s/a.yaml": pod("a").replace("Pod", "Pd"), "ops/a.yaml": pod("a")})
+    run(None)
+    assert capsys.readouterr().err == "If the directory k8s cannot be fixed, the project also has:\n  ctl dev -f ops\n"
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({f"cluster/{name}/a.yaml": pod(name) for name in ("api", "db")}, ["cluster/api", "cluster/db"]),
+        ({"k8s/a.yaml": NAMESPACE, "k8s/api/a.yaml": pod("api")}, ["k8s", "k8s/api"]),
+    ],
+)
+def test_directories_with_one_tier_each_run_together(run, files, expected):
+    write(files)
+    assert run([""]).files == expected
+
+
+@pytest.mark.parametrize("name", ["Tiltfile", "devspace.yaml"])
+def test_the_file_of_another_tool_is_mentioned_first(run, capsys, name):
+    write({name: "", "Dockerfile": ""})
+    with pytest.raises(CtlError):
+        run(None)
+    assert capsys.readouterr().err.startswith(f"This project has a {name}")
 
 
 def test_the_word_helm_in_an_error_does_not_prevent_an_offer(run):
@@ -292,7 +388,9 @@ def test_missing_values_are_asked_once_and_only_a_password_is_generated(run, cap
     container = document["spec"]["containers"][0]
     container["env"] = [{"name": "A", "valueFrom": item} for item in references]
     container["envFrom"] = [{"configMapRef": {"name": "env"}}]
-    write({"k8s/a.yaml": json.dumps(document)})
+    write(
+        {"k8s/a.yaml": json.dumps(document), "k8s/b.yaml": "{apiVersion: a.test/v1, kind: Note, metadata: {name: a}}"}
+    )
     assert values(None) == values(["", "", ""]) == {}
     answered = values(["", "hunter2", "A=1", "A", "1", ""])
     password = answered["secret/db"]["password"]

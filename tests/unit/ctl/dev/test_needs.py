@@ -170,6 +170,12 @@ def test_an_empty_image_without_a_build_names_its_value():
         plan_of(CHART | {"chart/templates/a.yaml": template, "chart/values.yaml": "image: ''"})
 
 
+def test_an_empty_image_of_a_skaffold_project_is_named():
+    config = "{apiVersion: skaffold/v3, manifests: {rawYaml: [a.yaml]}}"
+    plan = plan_of({"skaffold.yaml": config, "a.yaml": pod("web", "X").replace('"X"', "null")})
+    assert any("the image <web> is a placeholder" in line for line in plan["messages"])
+
+
 async def supply_for(cluster, documents, values, project="shop"):
     """Supply the needs of some documents, and return the messages for the rest."""
     write({"k8s/a.yaml": text_of(*documents)})

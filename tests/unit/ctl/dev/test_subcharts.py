@@ -8,7 +8,7 @@ from pathlib import Path
 from threading import Thread
 
 import pytest
-from support.dev_plans import write
+from support.dev_plans import deployed, plan_of, write
 
 from knarr.ctl.client.helm.program import run_helm
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview
@@ -86,7 +86,8 @@ def repository(tmp_path):
         chart("part", version, version)
         run_helm(["package", "part", "--destination=served"], NO_CLUSTER)
     run_helm(["repo", "index", "served"], NO_CLUSTER)
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory="served")) as server:
+    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path / "served")
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         (thread := Thread(target=server.serve_forever, args=(0.01,))).start()
         yield f"http://127.0.0.1:{server.server_port}"
         server.shutdown()
@@ -112,6 +113,25 @@ def test_a_downloaded_subchart_follows_its_version_or_a_warning_names_it(reposit
     chart("top")
     assert "part" in rendered()
     assert "part-1.1.0.tgz is still deployed" in capsys.readouterr().err
+
+
+def test_a_dry_run_fetches_missing_dependencies_into_a_copy(repository):
+    chart("top", middle="1.0.0")
+    chart("middle", repository=repository, part="1.0.0")
+    before = {*Path().rglob("*")}
+    assert sorted(deployed(plan_of({}, files=["top"]))) == ["middle", "part", "top"]
+    assert {*Path().rglob("*")} == before
+    shutil.rmtree("served")
+    with pytest.raises(CtlError, match="the dependencies of middle are missing"):
+        plan_of({}, files=["top"])
+
+
+def test_a_dry_run_does_not_change_a_dependency_with_an_absolute_path(repository):
+    chart("top", repository=f"file://{Path('middle').absolute()}", middle="1.0.0")
+    chart("middle", repository=repository, part="1.0.0")
+    with pytest.raises(CtlError, match="helm dependency build"):
+        plan_of({}, files=["top"])
+    assert not Path("middle/charts").exists()
 
 
 def test_a_lock_file_that_helm_wrote_is_current_until_a_dependency_changes(repository, tmp_path, monkeypatch):

@@ -19,6 +19,7 @@ from typing import NamedTuple, Protocol
 
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.context import Context
+from knarr.ctl.dev.plan.exposure import default_forwards
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.discovery.dockerfiles import repository
 from knarr.ctl.dev.project.discovery.files import peek_mapping
@@ -31,6 +32,7 @@ from knarr.ctl.dev.targets.pods.skaffold.forwards import Forwarder
 from knarr.ctl.dev.targets.pods.skaffold.hooks import HostHooks, format_manifests
 from knarr.ctl.dev.targets.pods.skaffold.processes import Processes
 from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
+from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.inputs import Inputs, read_inputs
 from knarr.ctl.projects.progress import report_progress
@@ -65,12 +67,15 @@ class Workloads(Protocol):
     def is_ready(self) -> bool:
         """Whether all workloads are ready or have completed."""
 
+    def statuses(self) -> list[ServiceStatus]:
+        """The record of each workload."""
+
     def running_containers(self, service: str) -> list[PodContainer]:
         """The current pods and containers of a service; all of them if ``service`` is empty."""
 
 
 class SkaffoldSteps(Extension):
-    """Adds nothing to an application that is not Skaffold's."""
+    """An application that is not Skaffold's gets only its ``default_forwards``."""
 
     def __init__(self, context: Context, loop: Loop, pods: Pods, workloads: Workloads) -> None:
         self._context = context
@@ -84,6 +89,8 @@ class SkaffoldSteps(Extension):
         self._workdirs: dict[str, str] = {}
         self._served: dict[Forward, list[str]] = {}
         """The workloads behind each forward."""
+        self._unopened: list[_LocatedForward] = []
+        """The default forwards whose workloads are not ready yet, so their URLs would not work."""
         self._due: set[str] = set()
         """The phases whose hooks must still run, of those that belong to no artifact."""
         self._before_build = threading.Lock()
@@ -94,6 +101,9 @@ class SkaffoldSteps(Extension):
         self._pipeline = application.pipeline or _EMPTY
         self._due = {"before build"}
         located = [self._locate(forward) for forward in self._pipeline.forwards]
+        defaults = [self._locate(forward) for forward in default_forwards(application)]
+        located += [item for item in defaults if item.forward in self._served]
+        self._unopened = [item for item in defaults if item.forward not in self._served]
         self._served = {item.forward: item.workloads for item in located}
         self._pods.call(partial(self._forwarder.update, self._served))
 
@@ -177,7 +187,9 @@ class SkaffoldSteps(Extension):
         self._due.add("after deploy")
 
     def poll(self) -> None:
-        """Run the hooks after a deployment, when the application is ready."""
+        """Open the default forwards, and run the hooks after a deployment, once that is ready."""
+        if self._unopened:
+            self._open_forwards()
         is_due = "after deploy" in self._due and self._pipeline.hooks_of("after deploy")
         if is_due and not self._loop.delays() and self._workloads.is_ready():
             self._due.discard("after deploy")
@@ -204,6 +216,14 @@ class SkaffoldSteps(Extension):
         for hook in pipeline.hooks_of(phase):
             manifests = format_manifests(modules[hook.module], pipeline) if modules else ""
             self._run_hook(pipeline, hook, {}, manifests)
+
+    def _open_forwards(self) -> None:
+        ready = {status.name for status in self._workloads.statuses() if status.is_settled}
+        due = [item for item in self._unopened if ready.issuperset(item.workloads)]
+        if due:
+            self._unopened = [item for item in self._unopened if item not in due]
+            self._served |= {item.forward: item.workloads for item in due}
+            self._pods.call(partial(self._forwarder.update, self._served))
 
     def _record_workdir(self, name: str, image: str) -> None:
         built = inspect_image(self._context.runtime_endpoint, image)
