@@ -16,7 +16,7 @@ from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.supplies import check_needs, supply
 from knarr.ctl.lib.errors import CtlError
-from knarr.protos.k8s.core_v1_pb2 import Secret
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Secret
 from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 
 CHART = {"chart/Chart.yaml": "{apiVersion: v2, name: shop, version: 1.0.0}"}
@@ -176,13 +176,13 @@ def test_an_empty_image_of_a_skaffold_project_is_named():
     assert any("the image <web> is a placeholder" in line for line in plan["messages"])
 
 
-async def supply_for(cluster, documents, values, project="shop"):
+async def supply_for(cluster, documents, values, project="shop", has_node_files=False):
     """Supply the needs of some documents, and return the messages for the rest."""
     write({"k8s/a.yaml": text_of(*documents)})
     plan = make_plan(Request(Selection(), Path.cwd(), Placement(PODS), Release(NO_CLUSTER, "default")), set())
     objects = Objects(cluster, project)
     await supply(objects, await check_needs(objects, False, plan), values)
-    return [describe(need) for need in await check_needs(objects, False, plan)]
+    return [describe(need) for need in await check_needs(objects, has_node_files, plan)]
 
 
 async def secret_of(cluster):
@@ -196,6 +196,21 @@ async def test_classes_and_namespaces_are_created_and_never_deleted():
     assert created.spec.controller == "knarr.dev/ingress" and not created.metadata.annotations
     await Objects(cluster, "shop").delete_all(with_claims=True)
     assert cluster.names() == {"a", "default", "nginx", "gp2"}
+
+
+@pytest.mark.parametrize(
+    ("path", "has_node_files", "is_missing"),
+    [("/no/such", False, True), ("/no/such", True, False), ("/", False, False)],
+)
+async def test_a_host_path_is_missing_only_if_it_is_the_hosts(path, has_node_files, is_missing):
+    documents = [mounting(hostPath={"path": path})]
+    assert bool(await supply_for(MemoryCluster(), documents, {}, has_node_files=has_node_files)) == is_missing
+
+
+async def test_a_config_map_gets_its_values_as_text():
+    cluster = MemoryCluster()
+    await supply_for(cluster, [web({"envFrom": [{"configMapRef": {"name": "env"}}]})], {"configmap/env": {"A": "1"}})
+    assert (await cluster.get(ConfigMap, "env", "default")).data == {"A": "1"}
 
 
 async def test_the_class_of_another_controller_stays():
@@ -238,4 +253,16 @@ async def test_a_supplied_secret_stays_with_the_data_and_with_other_users(with_c
     cluster = MemoryCluster(*users)
     await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
     await Objects(cluster, "shop").delete_all(with_claims)
+    assert ("db" in cluster.names()) == stays
+
+
+@pytest.mark.parametrize(
+    ("template", "owners", "stays"),
+    [(reading("a"), [], True), (web(), [], False), (reading("a"), [{"kind": "CronJob", "name": "own"}], False)],
+)
+async def test_a_workload_without_pods_keeps_a_secret_that_it_uses(template, owners, stays):
+    metadata = {"namespace": "default", "ownerReferences": owners}
+    cluster = MemoryCluster(manifest("Job", "a", "batch/v1", metadata, spec={"template": {"spec": template["spec"]}}))
+    await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    await Objects(cluster, "shop").delete_all(with_claims=True)
     assert ("db" in cluster.names()) == stays
