@@ -29,10 +29,11 @@ from knarr.ctl.projects.progress import warn
 
 ALTERNATIVES_SHOWN = 5
 OTHER_TOOLS = {
-    "Tiltfile": "This project has a Tiltfile, which 'ctl dev' does not read. 'tilt up' works on "
-    "this cluster, if the Tiltfile allows its context: allow_k8s_contexts('knarr')",
+    "Tiltfile": "This project has a Tiltfile, which 'ctl dev' does not read. To use it, run:\n"
+    "  echo \"allow_k8s_contexts('knarr'); include('Tiltfile')\" > Tiltfile.knarr\n"
+    '  ctl up && eval "$(ctl env)" && tilt up -f Tiltfile.knarr',
     "devspace.yaml": "This project has a devspace.yaml, which 'ctl dev' does not read. To use it, "
-    "run 'devspace dev' after 'ctl up'.",
+    "run DevSpace itself after 'ctl up'.",
 }
 """What to tell the user of the files of other edit loops."""
 _FIELD_OF_FLAG = {

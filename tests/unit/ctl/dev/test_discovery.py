@@ -159,7 +159,7 @@ def test_a_dry_run_needs_no_cluster_and_changes_nothing(tmp_path):
     result = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     for text in ("a:dev from Dockerfile in .", "Pod a in default: a:dev", "Issuer own", "before render: touch ran"):
         assert text in result.stdout
-    assert "'tilt up' works" in result.stderr
+    assert "tilt up -f Tiltfile.knarr" in result.stderr
     assert {*tmp_path.rglob("*")} == before
 
 
