@@ -24,7 +24,7 @@ from knarr.ctl.client.urls.reach import is_local
 from knarr.ctl.dev.project.documents import PROJECT, key_of, template_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOAD_BALANCERS, LOCALHOST, LOCALHOST6
-from knarr.ctl.local.host.port_forwarder.start import forwarded_ports
+from knarr.ctl.local.host.port_forwarder.start import borrowed_ports, forwarded_ports
 from knarr.ctl.local.state.local_https import HTTPS_PORT
 from knarr.ctl.projects.compose import labels
 from knarr.linux.host_access import LOWEST_PORT, shift_port
@@ -192,7 +192,7 @@ def _find_on_host(context: Context, port: HostPort) -> str:
 
 def _find_borrowed(report_dir: Path) -> set[str]:
     """The addresses and ports of the host that the port forwarder gives up for a host port."""
-    borrowed = set()
+    borrowed = borrowed_ports(report_dir)
     for forward in forwarded_ports(report_dir):
         if forward["problem"]:
             continue
