@@ -20,6 +20,7 @@ from knarr.ctl.lib.defaults import INTERCEPT_PARENT_VARIABLE
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
+from knarr.ctl.lib.parsing.flags import tcp_port
 from knarr.linux.constants import PR_SET_PDEATHSIG
 
 
@@ -34,6 +35,13 @@ def intercept(
         multiple=True,
         metavar="PORT[/udp]",
         help="Also send the traffic for this port to the program's localhost; repeatable.",
+    ),
+    host_ports: Sequence[int] = cli.option(
+        "--host-port",
+        multiple=True,
+        type=tcp_port,
+        metavar="PORT",
+        help="Let the program reach this TCP port of the host's localhost at its own; repeatable.",
     ),
     timeout: str = cli.option(
         "--timeout", default="2m", metavar="TIME", help="How long to wait for the container; 0 means no timeout."
@@ -66,7 +74,7 @@ def intercept(
     runtimes.become_root()
     is_under_dev = INTERCEPT_PARENT_VARIABLE in os.environ
     _exit_with_parent()
-    program = Program(command, user, cluster)
+    program = Program(command, user, cluster, host_ports)
     runtimes.set_terms(program.pid, description, rules.forwardable_ports(workload.ports, requested))
     session = Session(workload, runtimes, program, is_under_dev)
     replica = session.take_over(timeout_s)
@@ -74,7 +82,7 @@ def intercept(
     if workload.note:
         cli.echo(f"Note: {workload.note}", err=True)
     gets_traffic = partial(rules.gets_traffic, declared=workload.ports, requested=requested)
-    return session.run(replica, partial(gets_traffic, is_host_network=replica.is_host_network))
+    return session.run(replica, partial(gets_traffic, is_host_network=replica.is_host_network), set(host_ports))
 
 
 def _exit_with_parent() -> None:

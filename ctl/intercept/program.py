@@ -8,7 +8,7 @@ import os
 import pwd
 import signal
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -21,7 +21,8 @@ from knarr.ctl.intercept import rules
 from knarr.ctl.intercept.cluster_access import TOKEN, Cluster, build_kubeconfig, client_variables
 from knarr.ctl.intercept.kubeconfigs import hide_host_account, replace_kubeconfigs
 from knarr.ctl.intercept.mounts import Shadows, add_volumes
-from knarr.ctl.intercept.volume_owners import find_inaccessible, map_owner
+from knarr.ctl.intercept.ssh_config import copy_included_files
+from knarr.ctl.intercept.volume_owners import find_inaccessible, map_owner, warn_of_other_owner
 from knarr.ctl.lib.errors import Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.linux import compat
@@ -67,27 +68,30 @@ class User(NamedTuple):
 class Program:
     """The parent's side. ``namespace`` is a descriptor of the program's mount namespace."""
 
-    def __init__(self, command: Sequence[str], user: User, cluster: Cluster) -> None:
+    def __init__(self, command: Sequence[str], user: User, cluster: Cluster, host_ports: Collection[int]) -> None:
         """Fork the process. The caller must have only one thread. Raises Failure."""
         self._user = user
         self._socket, child_socket = socket.socketpair()
         self.pid = os.fork()
         if self.pid == 0:
             self._socket.close()
-            _run_child(child_socket, command, user, cluster)
+            _run_child(child_socket, command, user, cluster, host_ports)
         child_socket.close()
         self._await_step()
         self.namespace = os.open(f"/proc/{self.pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
 
-    def start(self, replica: InterceptResponse.Replica) -> None:
-        """Run the command in the place of a container. Raises Failure, OSError."""
+    def enter(self, replica: InterceptResponse.Replica) -> None:
+        """Let the process take the place of a container. Raises Failure, OSError."""
         message = replica.SerializeToString()
+        self._socket.sendall(len(message).to_bytes(4) + message)
+        self._await_step()
+        if self._user.is_rootless:
+            for name, number in (("uid_map", self._user.uid), ("gid_map", self._user.gid)):
+                this.write(f"/proc/{self.pid}/{name}", id_map(Path("/proc/self", name).read_text(), number))
+
+    def start(self) -> None:
+        """Run the command. Raises OSError."""
         with self._socket:
-            self._socket.sendall(len(message).to_bytes(4) + message)
-            self._await_step()
-            if self._user.is_rootless:
-                for name, number in (("uid_map", self._user.uid), ("gid_map", self._user.gid)):
-                    this.write(f"/proc/{self.pid}/{name}", id_map(Path("/proc/self", name).read_text(), number))
             self._socket.sendall(DONE)
 
     def wait(self) -> int:
@@ -110,7 +114,9 @@ def _move_root(identity_map: str, own: int) -> str:
     return "".join([f"{own} 0 1\n", *identity_map.splitlines(keepends=True)[1:]])
 
 
-def _run_child(parent: socket.socket, command: Sequence[str], user: User, cluster: Cluster) -> NoReturn:
+def _run_child(
+    parent: socket.socket, command: Sequence[str], user: User, cluster: Cluster, host_ports: Collection[int]
+) -> NoReturn:
     step, code = "create a mount namespace", 1
     try:
         directory = Path.cwd()
@@ -121,12 +127,17 @@ def _run_child(parent: socket.socket, command: Sequence[str], user: User, cluste
         replica = InterceptResponse.Replica.FromString(_receive(parent, size_bytes))
         step = "enter the container"
         host = _host_variables(user)
-        variables = _merge_variables(host, replica, cluster)
         own_paths = [os.path.realpath(path) for path in rules.user_paths(str(directory), host)]
         homes = _find_homes(user, host)
         shadows = Shadows()
         umask = os.umask(0o022)
         volumes = _enter_container(replica, own_paths, user, shadows)
+        variables = _merge_variables(host, replica, cluster, host_ports)
+        if not user.uses_sudo:
+            warn_of_other_owner(volumes, replica.stand_in_pid)
+        if user.is_rootless:
+            step = "copy the configuration of ssh"
+            copy_included_files(host.get("HOME", "/"), shadows)
         step = "replace the kubeconfig"
         config = build_kubeconfig(cluster, variables, has_token=os.access(TOKEN, os.F_OK))
         files = [directory / file for file in kubeconfig_env_files()]
@@ -177,11 +188,21 @@ def _find_homes(user: User, host: Mapping[str, str]) -> set[str]:
     return homes - {""}
 
 
-def _merge_variables(host: Mapping[str, str], replica: InterceptResponse.Replica, cluster: Cluster) -> dict[str, str]:
+def _merge_variables(
+    host: Mapping[str, str], replica: InterceptResponse.Replica, cluster: Cluster, host_ports: Collection[int]
+) -> dict[str, str]:
+    """The program's variables. Call it when the volumes are mounted, because paths may lead there."""
     pairs = (os.fsdecode(pair).partition("=") for pair in replica.environment)
-    variables, withheld = rules.merge_environment(host, {name: value for name, _, value in pairs if name})
+    container = {name: value for name, _, value in pairs if name}
+    container, notes = rules.drop_image_paths(host, container, os.path.exists)
+    if not replica.is_host_network:
+        host, proxy_notes = rules.drop_local_proxies(host, container, host_ports)
+        notes += proxy_notes
+    variables, withheld = rules.merge_environment(host, container)
     if withheld:
-        cli.echo(f"Note: the host's toolchain stays, so the program does not get {', '.join(withheld)}", err=True)
+        notes.append(f"the host's toolchain stays, so the program does not get {', '.join(withheld)}")
+    for note in notes:
+        cli.echo(f"Note: {note}", err=True)
     return variables | client_variables(cluster, variables)
 
 

@@ -4,14 +4,18 @@ A workload's spec comes from the API, and the program has the user's files. So t
 the program loads, neither by a variable nor by a mount, and must not lead traffic to its debugger.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import PurePosixPath
 from socket import IPPROTO_TCP
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
+from knarr.containers.interception import DEBUGGER_PORTS
 from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.ctl.local.host.port_forwarder.sockets import FIRST_EPHEMERAL
+from knarr.network.http_proxy import is_loopback, normalize_proxy
 
 SESSION_VARIABLES = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "PWD", "TERM", "TMPDIR", "DISPLAY", "XDG_*")
 """They describe the user's session, so the host's values stay."""
@@ -41,8 +45,13 @@ SYSTEM_PATHS = (
     *(f"/etc/{name}" for name in ("passwd", "group", "nsswitch.conf", "gitconfig", "pip.conf", "ssl/openssl.cnf")),
 )
 """The host's programs and libraries, and the files that choose among them."""
-DEBUGGER_PORTS = frozenset({2345, 5005, 5678, 9229})
-"""The usual ports of Delve, Java, debugpy and Node."""
+PATH_VARIABLES = ("*_FILE", "*_DIR", "*_HOME", "*_BUNDLE", "*_CERTS")
+"""Their values are paths of files. Any other that begins with a slash may be part of a URL."""
+TRUST_VARIABLES = ("SSL_CERT_*", "*_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
+"""If one names a missing file, the program trusts no server."""
+PROXY_VARIABLES = ("http_proxy", "https_proxy", "all_proxy")
+"""Programs also read them in upper case."""
+X11_SOCKETS = "/tmp/.X11-unix"
 
 ServicePort = tuple[int, int]
 """A protocol, such as ``socket.IPPROTO_TCP``, and a port number."""
@@ -83,9 +92,65 @@ def merge_environment(host: Mapping[str, str], container: Mapping[str, str]) -> 
     return merged, withheld
 
 
+def drop_image_paths(
+    host: Mapping[str, str], container: Mapping[str, str], exists: Callable[[str], bool]
+) -> tuple[dict[str, str], list[str]]:
+    """The container's variables without those whose missing paths would do harm, and notes for the user."""
+    missing = [
+        name
+        for name, value in sorted(container.items())
+        if _matches(name, PATH_VARIABLES)
+        and not _matches(name, (*TOOLCHAIN_VARIABLES, *SESSION_VARIABLES))
+        and value.startswith("/")
+        and not exists(value)
+    ]
+    dropped = [name for name in missing if name in host or _matches(name, TRUST_VARIABLES)]
+    passed = [name for name in missing if name not in dropped]
+    notes = []
+    if dropped:
+        notes.append(f"the program does not get the container's {', '.join(dropped)}: this host lacks that path")
+    if passed:
+        notes.append(
+            f"this host lacks the path in {', '.join(passed)}. To set another, use: env {passed[0]}=PATH COMMAND"
+        )
+    return {name: value for name, value in container.items() if name not in dropped}, notes
+
+
+def drop_local_proxies(
+    host: Mapping[str, str], container: Mapping[str, str], host_ports: Collection[int]
+) -> tuple[dict[str, str], list[str]]:
+    """The host's variables without the proxies that the pod's network cannot reach, and notes for the user."""
+    names = sorted(name for name in host if name.lower() in PROXY_VARIABLES and host[name] and name not in container)
+    ports = {name: _local_port(host[name]) for name in names}
+    dropped = [name for name in names if ports[name] and ports[name] not in host_ports]
+    kept = [name for name in names if name not in dropped]
+    notes = []
+    if dropped:
+        notes.append(
+            f"the program does not get {', '.join(dropped)}, because its localhost is the container's. "
+            f"To use that proxy, add --host-port {ports[dropped[0]]}"
+        )
+    if kept:
+        notes.append(
+            f"the proxy in {', '.join(kept)} cannot reach Services: add those that the program uses to no_proxy"
+        )
+    return {name: value for name, value in host.items() if name not in dropped}, notes
+
+
+def _local_port(proxy: str) -> int:
+    """The port of a proxy on localhost; 0 for any other."""
+    with suppress(ValueError):
+        url = urlsplit(normalize_proxy(proxy))
+        if is_loopback(url.netloc.rpartition("@")[2]):
+            return url.port or 80
+    return 0
+
+
 def user_paths(directory: str, variables: Mapping[str, str]) -> list[str]:
-    """The directories of the user's code: the working directory, the home, and the toolchains in PATH."""
-    paths = [directory, variables.get("HOME", ""), variables.get("VIRTUAL_ENV", "")]
+    """The working directory, the home, the toolchains in PATH, and the sockets of the user's session."""
+    paths = [directory, *(variables.get(name, "") for name in ("HOME", "VIRTUAL_ENV", "SSH_AUTH_SOCK"))]
+    if variables.get("DISPLAY", "").startswith(":"):
+        paths.append(X11_SOCKETS)
     for entry in map(PurePosixPath, variables.get("PATH", "").split(":")):
         is_toolchain = entry.name == "bin" and str(entry.parent) not in ("/", "/usr", "/usr/local")
         paths.append(str(entry.parent if is_toolchain else entry))

@@ -5,7 +5,7 @@ import os
 import select
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from knarr.control.client import errors
@@ -74,16 +74,16 @@ class Session:
         except CallFailed as err:
             raise CtlError(f"cannot intercept {self._workload.name}: {err.details}") from err
 
-    def run(self, replica: Replica, gets_traffic: Callable[[Port], bool]) -> int:
+    def run(self, replica: Replica, gets_traffic: Callable[[Port], bool], host_ports: Collection[int]) -> int:
         """Run the program in the place of a replica, and return the exit code for ``ctl``. Raises Failure, OSError."""
         with (
             Held(compat.pidfd_open(replica.stand_in_pid)) as stand_in,
             Held(compat.pidfd_open(self._program.pid)) as program,
         ):
             traffic = Traffic(self._program.namespace, replica.stand_in_pid, replica.is_host_network, gets_traffic)
-            self._program.start(replica)
+            self._program.enter(replica)
             try:
-                asyncio.run(self._serve(traffic, replica, stand_in, program))
+                asyncio.run(self._serve(traffic, replica, stand_in, program, host_ports))
             finally:
                 is_lost = _has_exited(stand_in)
                 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGUSR1):
@@ -97,11 +97,15 @@ class Session:
         cli.echo(f"The program has exited with code {code}{effect}.", err=True)
         return code
 
-    async def _serve(self, traffic: Traffic, primary: Replica, stand_in: int, program: int) -> None:
+    async def _serve(
+        self, traffic: Traffic, primary: Replica, stand_in: int, program: int, host_ports: Collection[int]
+    ) -> None:
         """Return when one of the processes has exited, or ``ctl`` is asked to stop."""
         loop = asyncio.get_running_loop()
         signals = Signals()
         loop.add_reader(stand_in, signals.stop.set)
+        traffic.lead_to_host(host_ports)  # first, because a debugger connects as soon as the program starts
+        self._program.start()
         async with asyncio.TaskGroup() as tasks:
             followers = [
                 tasks.create_task(_follow_ports(traffic)),

@@ -15,6 +15,7 @@ from knarr.cri_runtime.linux.mount_members import members
 from knarr.cri_runtime.linux.namespace import setns
 from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay, Side
 from knarr.ctl.intercept.loopback import Redirects
+from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, LOCALHOST6, Port, is_loopback
 from knarr.ctl.local.host.port_forwarder.sockets import FIRST_EPHEMERAL, Listeners, NetworkNamespace
@@ -57,8 +58,21 @@ class Traffic:
         self._redirects = self._pod.call(Redirects)
         self._replicas: dict[int, NetworkNamespace] = {}
         self._relays: dict[tuple[Side, Port, Port], Relay] = {}
+        self._host_relays: list[Relay] = []
         self._plan = Plan(set(), set(), set())
         self._reported: set[str] = set()
+
+    def lead_to_host(self, numbers: Iterable[int]) -> None:
+        """Let these TCP ports of the pod's localhost lead to those of the host's. Raises CtlError."""
+
+        def choose(client: Endpoint, local: Endpoint) -> Hop:
+            return Hop(self._host, local)
+
+        for number in () if self._is_host_network else numbers:
+            try:
+                self._host_relays.append(Relay(self._pod, IPPROTO_TCP, (LOCALHOST, number), choose))
+            except OSError as err:
+                fail(f"--host-port {number}: cannot listen on that port in the container's network: {err.strerror}")
 
     def poll(self) -> None:
         """Catch up with the sockets that the program has opened or closed. Raises OSError."""

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from knarr.cri_runtime.linux.user_namespace import create_user_namespace
 from knarr.ctl.intercept.rules import Owner, owner_in_volume
+from knarr.ctl.lib.parsing import cli
 from knarr.linux import procfs
 from knarr.linux.constants import MOUNT_ATTR_IDMAP, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOSUID
 from knarr.linux.id_swap import swapped_map
@@ -35,14 +36,29 @@ def map_owner(tree: int, stand_in_pid: int, user: Owner) -> None:
         mount_setattr(tree, MOUNT_ATTR_IDMAP | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV, userns=namespace)
 
 
+def warn_of_other_owner(volumes: Iterable[Path], stand_in_pid: int) -> None:
+    """Without such a mount, the container's user may be unable to change what the program creates. Raises OSError."""
+    uid = int(procfs.status(stand_in_pid)["Uid"].split()[0])
+    writable = [str(volume) for volume in volumes if _is_writable_directory(volume)]
+    if uid != os.geteuid() and writable:
+        cli.echo(
+            f"Warning: new files in {', '.join(writable)} belong to you, and not to the container's user. If the "
+            "container must change them later, run: sh -c 'umask 0; exec COMMAND'",
+            err=True,
+        )
+
+
+def _is_writable_directory(volume: Path) -> bool:
+    return volume.is_dir() and not os.statvfs(volume).f_flag & os.ST_RDONLY
+
+
 def find_inaccessible(volumes: Iterable[Path]) -> Iterator[Path]:
     """For each volume, the first path at its top level that this process cannot use."""
     for volume in volumes:
         try:
             entries = sorted(volume.iterdir()) if volume.is_dir() else [volume]
             denied = [entry for entry in entries if entry.exists() and not os.access(entry, os.R_OK)]
-            is_writable = volume.is_dir() and not os.statvfs(volume).f_flag & os.ST_RDONLY
-            if is_writable and not os.access(volume, os.W_OK):
+            if _is_writable_directory(volume) and not os.access(volume, os.W_OK):
                 denied = [volume]
         except PermissionError:
             denied = [volume]

@@ -196,3 +196,10 @@ def _validation(text: str) -> str:
     if level not in ("strict", "warn", "ignore"):
         raise ValueError(f"{text!r} is not one of 'strict' (or 'true'), 'warn', 'ignore' (or 'false')")
     return level
+
+
+def tcp_port(text: str) -> int:
+    """The type of an option whose value is a port. Raises ValueError."""
+    if not (text.isdecimal() and 0 < int(text) < 65536):
+        raise ValueError(f"{text!r} is not a port: use a number from 1 to 65535")
+    return int(text)

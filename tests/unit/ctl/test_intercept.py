@@ -42,6 +42,33 @@ def test_a_spec_cannot_choose_the_programs_code_by_a_variable(name: str) -> None
     assert variables.get(name) == HOST.get(name)
 
 
+def test_a_path_of_the_image_replaces_neither_the_hosts_value_nor_its_cas() -> None:
+    container = dict.fromkeys(("CATALINA_HOME", "SSL_CERT_FILE", "CACHE_DIR", "API_PREFIX"), "/image")
+    container["DATA_DIR"] = "/volume"
+    host = {"CATALINA_HOME": "/opt/tomcat", "DATA_DIR": "/home/ada/data"}
+    kept, (dropped, passed) = rules.drop_image_paths(host, container, {"/volume"}.__contains__)
+    assert kept.keys() == {"CACHE_DIR", "API_PREFIX", "DATA_DIR"}
+    assert "CATALINA_HOME, SSL_CERT_FILE:" in dropped and "in CACHE_DIR." in passed
+
+
+def test_a_proxy_on_localhost_stays_only_if_its_port_leads_to_the_host() -> None:
+    host = {"http_proxy": "http://me:pw@127.0.0.1:3128", "HTTPS_PROXY": "localhost:8080", "no_proxy": "localhost"}
+    kept, (note,) = rules.drop_local_proxies(host, {}, ())
+    assert kept == {"no_proxy": "localhost"}
+    assert "--host-port 8080" in note and "pw" not in note
+    kept, notes = rules.drop_local_proxies(host, {}, [3128])
+    assert kept.keys() == {"http_proxy", "no_proxy"} and "http_proxy cannot reach Services" in notes[1]
+    assert rules.drop_local_proxies({"http_proxy": "http://proxy:1"}, {"http_proxy": "http://own"}, ())[1] == []
+
+
+def test_a_volume_hides_no_socket_of_the_users_session() -> None:
+    for variables in ({"SSH_AUTH_SOCK": "/tmp/ssh-a/agent.1"}, {"DISPLAY": ":0"}):
+        own = rules.user_paths("/src/shop", variables)
+        assert rules.protected_by("/tmp", own)
+        assert not rules.protected_by("/tmp/k8s-webhook-server/serving-certs", own)
+    assert not rules.protected_by("/tmp", rules.user_paths("/src/shop", HOST))
+
+
 def test_other_variables_are_the_containers_and_the_users_kubeconfig_is_gone() -> None:
     variables, withheld = rules.merge_environment(HOST | {"PORT": "1"}, {"PORT": "2", "PATH": "/", "GOPATH": "/go"})
     assert (variables["PORT"], withheld) == ("2", ["GOPATH"])
