@@ -13,7 +13,7 @@ from knarr.control.insight.container_failures import EXIT_CODES, SIGNALS
 from knarr.control.insight.dependencies import LOOPBACK
 from knarr.control.insight.docker_subject import Container, DockerSubject
 from knarr.control.insight.formatting import Finding, Step, amount, because, count, error_line, join_names, sentence
-from knarr.control.insight.interceptions import why_container_intercepted
+from knarr.control.insight.interceptions import is_placeholder, why_container_intercepted, why_container_placeholder
 from knarr.control.insight.progress import REACTION_S
 from knarr.control.insight.shared import causes, databases, files, programs
 from knarr.protos.knarr import insight_pb2 as pb
@@ -28,6 +28,8 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
     """Explain a container. Of the ``others``, only ``details`` and ``sockets`` are used."""
     if program := container.details.get("Knarr", {}).get("ServedBy"):
         return why_container_intercepted(container.name, program)
+    if container.is_running and is_placeholder(container.image):
+        return why_container_placeholder(container.name)
     checks, lines = Checklist(checked=["state", "log"]), logs.tail(container.log)
     _check_state(checks, container, others)
     if container.is_running:

@@ -46,6 +46,16 @@ class Container:
         return self.state["Status"] == "running"
 
     @property
+    def image(self) -> str:
+        """The name of its image, as it was given."""
+        return self.details.get("Config", {}).get("Image", "")
+
+    @property
+    def is_intercepted(self) -> bool:
+        """Whether a program of the host has its place."""
+        return "ServedBy" in self.details.get("Knarr", {})
+
+    @property
     def health(self) -> str:
         """The status of its health check; empty if it has none."""
         health = self.state.get("Health")

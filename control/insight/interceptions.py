@@ -12,6 +12,33 @@ NOTE = (
     "The container's own program is stopped, and starts again when that command ends. "
     "Until then it is not probed, and the output goes to that command's terminal."
 )
+PLACEHOLDER_TEXT = "runs an idle placeholder, because 'ctl dev --local' has not built its image."
+PLACEHOLDER_STEP = ("ctl dev", "build and start it; run this in the project's directory")
+
+
+def is_placeholder(image: str) -> bool:
+    """Whether an image only keeps the place of a program of the host."""
+    return image.removeprefix("docker.io/").startswith(f"{interception.PLACEHOLDER}/")
+
+
+def has_placeholder(pod: core.Pod) -> bool:
+    """Whether a pod runs a placeholder that no program of the host has replaced."""
+    is_idle = pod.status.phase == "Running" and pod.status.reason != interception.REASON
+    return is_idle and any(is_placeholder(container.image) for container in pod.spec.containers)
+
+
+def why_placeholder(obj: ApiObject) -> pb.WhyResponse:
+    """Explain a pod or a workload whose probes, log and usage are not those of the user's image."""
+    return build_response(obj, f"{kind_name(obj)} {obj.metadata.name} {PLACEHOLDER_TEXT}", steps=[PLACEHOLDER_STEP])
+
+
+def why_container_placeholder(name: str) -> pb.WhyResponse:
+    """The same for a container of the engine."""
+    command, purpose = PLACEHOLDER_STEP
+    subject = pb.ObjectRef(kind="Container", name=name)
+    response = pb.WhyResponse(object=subject, summary=f"Container {name} {PLACEHOLDER_TEXT}", is_problem=True)
+    response.next.add(command=command, purpose=purpose)
+    return response
 
 
 def intercepted_pods(pods: Iterable[core.Pod]) -> list[core.Pod]:

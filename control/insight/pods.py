@@ -36,7 +36,7 @@ from knarr.control.insight.formatting import (
     sentence,
 )
 from knarr.control.insight.generic import pinned_claim
-from knarr.control.insight.interceptions import why_intercepted
+from knarr.control.insight.interceptions import has_placeholder, why_intercepted, why_placeholder
 from knarr.control.insight.scheduling import Placement
 from knarr.control.insight.start_failures import why_stuck
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -56,6 +56,8 @@ def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) ->
         return _explain_unscheduled(pod, cluster, placement)
     if blocked := _explain_not_running(pod, cluster):
         return blocked
+    if has_placeholder(pod):
+        return why_placeholder(pod)
     if pod.status.reason == interception.REASON and meta.pod_is_ready(pod):
         return why_intercepted(pod, [pod], traffic(pod, cluster))
     return _explain_running(pod, cluster, placement)

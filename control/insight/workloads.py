@@ -27,7 +27,7 @@ from knarr.control.insight.formatting import (
     object_arg,
     sentence,
 )
-from knarr.control.insight.interceptions import intercepted_pods, why_intercepted
+from knarr.control.insight.interceptions import has_placeholder, intercepted_pods, why_intercepted, why_placeholder
 from knarr.control.insight.pods import why_pod
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
@@ -66,6 +66,8 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     kind, pods = kind_name(owner), pods_of(owner, cluster)
     if progress.announced_wait(owner) and all(meta.pod_is_ready(pod) or meta.is_deleting(pod) for pod in pods):
         return progress.why_held(owner)
+    if pods and all(map(has_placeholder, pods)):
+        return why_placeholder(owner)
     name, desired, ready_count = f"{kind} {owner.metadata.name}", desired_pods(owner), count_ready(pods)
     if "pods" in cluster.hidden or (kind == "Deployment" and "replicasets" in cluster.hidden):
         ready_count = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas

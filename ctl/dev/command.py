@@ -22,6 +22,7 @@ from knarr.ctl.dev.targets.origin import Origin, image_owner, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import tcp_port
 from knarr.ctl.local.state.settings import read_settings
 from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
@@ -98,6 +99,13 @@ def dev(
         metavar="SERVICE",
         help="Run the command that follows -- on this host, in this service's place.",
     ),
+    host_ports: Sequence[int] = cli.option(
+        "--host-port",
+        multiple=True,
+        type=tcp_port,
+        metavar="PORT",
+        help="With --local, let the program reach this TCP port of localhost; repeatable.",
+    ),
     reset: str | None = cli.option(
         "--reset",
         metavar="SERVICE",
@@ -167,6 +175,7 @@ def dev(
         run_on=run_on,
         exec_service=exec_service,
         local=local,
+        host_ports=host_ports,
         reset=reset,
         yes=yes,
         ask=ask,
@@ -267,7 +276,7 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
     interview.ask_for_values(lambda plan: run_blocking(check_needs(objects, has_node_files, plan)))
     logs = flags.logs if flags.logs or flags.no_logs else None
     display = Display(logs, flags.verbose)
-    local = None if flags.local is None else Local(flags.local, flags.services)
+    local = None if flags.local is None else Local(flags.local, flags.services, flags.host_ports)
     run_on = flags.run_on or ""
     while True:
         try:

@@ -30,6 +30,7 @@ class Flags:
     run_on: str | None
     exec_service: str | None
     local: str | None
+    host_ports: Sequence[int]
     reset: str | None
     yes: bool
     ask: bool
@@ -50,6 +51,8 @@ def to_selection(flags: Flags) -> Selection:
         _refuse(flags, "--no-logs", ["--logs"])
     if "-" in flags.files:
         fail("stdin cannot be watched: specify a file with -f")
+    if flags.host_ports and flags.local is None:
+        fail("--host-port needs --local")
     if flags.output and not flags.dry_run:
         fail("-o needs --dry-run")
     files = resolve_files(flags.files, flags.kustomization)

@@ -15,11 +15,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from knarr.containers.interception import PLACEHOLDER
 from knarr.cri_runtime.linux.idle import idle_program
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev.plan.local import Choice, choose, without_build
 from knarr.ctl.dev.project.application import Application
-from knarr.ctl.dev.project.documents import PLACEHOLDER
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.lib.defaults import INTERCEPT_LOST_CODE, INTERCEPT_PARENT_VARIABLE
 from knarr.ctl.lib.directories import user_cache
@@ -37,13 +37,20 @@ class LocalService:
     """
 
     def __init__(
-        self, context: Context, loop: Loop, owner: str, name: str, command: Sequence[str]
+        self,
+        context: Context,
+        loop: Loop,
+        owner: str,
+        name: str,
+        command: Sequence[str],
+        host_ports: Sequence[int] = (),
     ) -> None:
         self._context = context
         self._loop = loop
         self._owner = owner
         self._name = name
         self._command = command
+        self._host_ports = host_ports
         self._choice: Choice | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._is_over = False
@@ -119,7 +126,8 @@ class LocalService:
             argv.append(f"--kubeconfig={self._context.config}")
         if self._context.context_name:
             argv.append(f"--context={self._context.context_name}")
-        argv += ["intercept", "--timeout=0", *arguments, "--", *self._command]
+        argv += ["intercept", "--timeout=0", *(f"--host-port={port}" for port in self._host_ports)]
+        argv += [*arguments, "--", *self._command]
         variables = os.environ | {INTERCEPT_PARENT_VARIABLE: str(os.getpid())}
         self._process = subprocess.Popen(argv, env=variables)
 

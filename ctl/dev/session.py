@@ -46,6 +46,7 @@ class Local(NamedTuple):
 
     service: str
     command: Sequence[str]
+    host_ports: Sequence[int] = ()
 
 
 def develop(
@@ -75,7 +76,9 @@ def develop(
     request = Request(selection, origin.directory, placement, release, context.namespace)
     local_service = None
     if local:
-        local_service = LocalService(context, loop, owner, local.service, local.command)
+        local_service = LocalService(
+            context, loop, owner, local.service, local.command, local.host_ports
+        )
         request = replace(request, adapt=local_service.adapt)
     target: Target
     if project and placement.runs_on == ENGINE:

@@ -303,6 +303,30 @@ def test_the_program_can_write_to_its_volumes_but_not_to_roots_files(project: Di
     assert printed.count("roots: Permission denied") == 2
 
 
+@pytest.mark.needs("ssh-add")
+def test_the_users_surroundings_work_or_are_named(project: Directory) -> None:
+    pod = client_pod()
+    pod["spec"] |= {"securityContext": {"runAsUser": 1234}, "volumes": [{"name": "rows", "emptyDir": {}}]}
+    pod["spec"]["containers"][0]["volumeMounts"] = [{"name": "rows", "mountPath": "/rows"}]
+    apply(project, pod)
+    project.save("of-root", "Port 2222\n")
+    os.chown(project.path / "of-root", 0, 0)
+    project.sh("mkdir -p ~/.ssh; echo Include $PWD/of-root >~/.ssh/config")
+    script = "python3 ask.py 127.0.0.1:8000; ssh -F ~/.ssh/config -G somewhere | grep ^port; echo proxy=$http_proxy"
+    intercept = f"ctl -n {project.path.name} intercept pod/client"
+    server = [*project.host.as_user, "python3", f"{project.path}/server.py", "database", "127.0.0.1"]
+    with subprocess.Popen(server) as database:
+        try:
+            until(lambda: "database" in project.sh("python3 ask.py 127.0.0.1:8000"), "the host's server", TIMEOUT_S)
+            printed = project.sh(f"http_proxy=http://localhost:1 {intercept} --host-port 8000 -- sh -c '{script}'")
+            assert project.sh(f"{intercept} -- python3 ask.py 127.0.0.1:8000").startswith("none\n")
+        finally:
+            database.kill()
+            project.sh("rm ~/.ssh/config")
+    assert printed.startswith("database None\nport 2222\nproxy=\n")
+    assert "does not get http_proxy" in printed and "new files in /rows belong to you" in printed
+
+
 def test_the_other_pods_of_a_stateful_set_keep_their_traffic(project: Directory) -> None:
     stateful_set = deployment(2) | {"kind": "StatefulSet"}
     apply(project, stateful_set, client_pod())
@@ -362,18 +386,25 @@ def test_dev_builds_a_local_service_only_after_its_program(project: Directory, p
     project.save("compose.yaml", COMPOSE)
     project.save("Dockerfile", "FROM tools\nENV WORD=image\nCOPY server.py /\nCOPY built /\n")  # it lacks that file
     local = "dev", "--run-on", place, "--local", "api", "--", "sh", "-c"
-    local += ("echo $$ > pid; exec python3 server.py host 127.0.0.1",)
+    local += ("echo $$ > pid; until test -e go; do sleep 0.1; done; exec python3 server.py host 127.0.0.1",)
+    subject = "deployment/api" if place == "pods" else f"container/{project.path.name}-{project.path.name}-api-1"
 
     def await_response(text: str) -> None:
         until(lambda: project.sh("python3 ask.py 127.0.0.1:18000") == f"{text}\n", text, TIMEOUT_S)
 
     try:
         with started(project, *local) as output:
+            output.expect("is served by")
+        until(lambda: "idle placeholder" in ctl(project, f"why {subject}", check=False), "the cause", TIMEOUT_S)
+        with started(project, *local) as output:
+            output.expect("is served by")
+            until(lambda: re.search(r"state\W+local", ctl(project, "get configmaps -o json")), "the state", TIMEOUT_S)
+            assert "waiting for api to be healthy" in ctl(project, "get configmaps -o json")
+            project.save("go", "")
             await_response("host image")
             output.expect("client is ready")
             assert ctl(project, "dev --exec client -- python3 - api:8000 < ask.py") == "host image\n"
             assert "Intercepted" in ctl(project, "get pods" if place == "pods" else "container ls")
-            until(lambda: re.search(r"state\W+local", ctl(project, "get configmaps -o json")), "the state", TIMEOUT_S)
             assert "failed" not in output.path.read_text()
             project.save("built", "")
             os.kill(int(Path(project.path, "pid").read_text()), signal.SIGTERM)

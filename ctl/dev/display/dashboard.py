@@ -16,6 +16,7 @@ from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import details_hidden, report_progress, warn
+from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Loop
 
 SECOND_DIGIT_S = 1.0
@@ -89,6 +90,7 @@ class Dashboard:
         for status in self._statuses:
             if status.name == self.local and status.state in (State.READY, State.STARTING):
                 status.state = State.LOCAL
+                status.build = Build()  # at most its placeholder was built
         if self._target.is_deployed:
             self._on_deployed(all(item.is_settled for item in self._statuses if item.has_build))
         if workloads and not self._selected:

@@ -11,20 +11,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
+from knarr.containers.interception import PLACEHOLDER
 from knarr.control.api.serialization.documents import Document
 from knarr.cri_runtime.build import instructions
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.ctl.dev.plan.plan import find_service
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import (
-    PLACEHOLDER,
     PLACEHOLDER_PROGRAM,
     containers_of,
     key_of,
     template_of,
 )
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.projects.compose.build_order import plan_of
+from knarr.ctl.projects.compose.build_order import full_name, plan_of
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
@@ -53,7 +53,7 @@ def choose(application: Application, name: str) -> Choice:
     project = application.project
     name = find_service(name, project.services)
     service = name if "build" in project.services[name] else ""
-    return Choice(name, "", service, is_shared=_is_base(project, name))
+    return Choice(name, "", service, is_shared=_is_needed_by_services(project, name))
 
 
 def _choose_workload(application: Application, name: str) -> Choice:
@@ -69,7 +69,7 @@ def _choose_workload(application: Application, name: str) -> Choice:
     service = application.service_of(container) or ""
     if "build" not in project.services.get(service, {}):
         return Choice(name, container["name"], "", is_shared=False)
-    is_shared = _has_other_users(application, service) or _is_base(project, service)
+    is_shared = _has_other_users(application, service) or _is_needed_by_services(project, service)
     return Choice(name, container["name"], service, is_shared)
 
 
@@ -166,10 +166,14 @@ def _main_container(application: Application, name: str, workload: Document) -> 
     return min(containers, key=rank)
 
 
-def _is_base(project: Project, name: str) -> bool:
-    built = [other for other, service in project.services.items() if "build" in service]
-    others = [other for other in built if other != name]
-    return name in with_bases(project, others)
+def _is_needed_by_services(project: Project, name: str) -> bool:
+    """Whether another service builds on this one's image, or runs it without building it."""
+    if "build" not in project.services[name]:
+        return False
+    others = [other for other in project.services if other != name]
+    built = [other for other in others if "build" in project.services[other]]
+    images = {full_name(project.image_of(other)) for other in others if other not in built}
+    return full_name(project.image_of(name)) in images or name in with_bases(project, built)
 
 
 def _uses(application: Application, container: Document, service: str) -> bool:

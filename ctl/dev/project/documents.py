@@ -8,10 +8,8 @@ from knarr.control.api.codec import DecodeError, from_json
 from knarr.control.api.kinds import KINDS
 from knarr.control.api.serialization.documents import Document
 
-PLACEHOLDER = "knarr-placeholder"
-"""The first part of the name of an image that ``plan/local.py`` builds for an unbuilt service."""
 PLACEHOLDER_PROGRAM = "/knarr-placeholder"
-"""The only file of such an image."""
+"""The only file of the image that ``plan/local.py`` builds for an unbuilt service."""
 PROJECT = "knarr.dev/project"
 """The label of the objects that ``ctl dev`` has created, and of the pods that it follows."""
 SKAFFOLD = "knarr.dev/skaffold"

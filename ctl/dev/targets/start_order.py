@@ -6,10 +6,12 @@ that has started is never held again, so pods that are replaced later do not wai
 ``ctl dev``. That is also how Docker restarts containers.
 """
 
+import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from graphlib import TopologicalSorter
 
+from knarr.containers.interception import DEBUGGER_PORTS
 from knarr.control.api import meta
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project
@@ -21,6 +23,7 @@ HOLD_FIELDS = {"Deployment": "paused", "Job": "suspend"}
 HEALTHY = "service_healthy"
 COMPLETED = "service_completed_successfully"
 GOALS = {HEALTHY: "to be healthy", COMPLETED: "to complete"}
+_LOCALHOST = re.compile(r"localhost|127\.0\.0\.1|0\.0\.0\.0")
 
 
 def find_waiting(
@@ -59,6 +62,16 @@ def meets_condition(pods: Sequence[Pod], replicas: int, condition: str) -> bool:
     """Whether the pods of a service's current revision meet a condition of ``depends_on``. Pure."""
     matching = [pod for pod in pods if _pod_meets(pod, condition)]
     return len(matching) >= replicas
+
+
+def is_program_healthy(service: Service, listening: Collection[int]) -> bool:
+    """Whether a program of ``--local`` counts as healthy, although no health check runs. Pure.
+
+    A server does once it listens on a port other than a debugger's.
+    """
+    check = str(service.get("healthcheck", {}).get("test", ""))
+    is_server = service.get("ports") or service.get("expose") or _LOCALHOST.search(check)
+    return not is_server or not DEBUGGER_PORTS.issuperset(listening)
 
 
 def has_failed(pods: Sequence[Pod], service: Service) -> bool:

@@ -69,8 +69,9 @@ export class ProjectPanel {
       const isDenied = this.project.isOnEngine && !hasEngineAccess();
       view.show(lines, [isDenied ? "This session has no access to the Docker engine." : (error?.message ?? (!lines.length && ifEmpty))]);
     };
+    const emptyText = () => (this.services.every(({ state }) => state === "local") ? "The program runs on the host, and its output is in the terminal of ctl dev." : "The log is empty.");
     draw("Loading …");
-    return new Poller(() => Promise.all(logs().map((log) => log.refresh())).then(() => draw("The log is empty.")));
+    return new Poller(() => Promise.all(logs().map((log) => log.refresh())).then(() => draw(emptyText())));
   }
 
   #drawBuild({ buildLog, buildErrorLine }) {

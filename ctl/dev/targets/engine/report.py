@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from knarr.control.client import Client as ApiClient
 from knarr.control.insight.docker_subject import Container as Inspected
+from knarr.control.insight.interceptions import is_placeholder
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker import why
 from knarr.ctl.client.docker.engine import Client
@@ -45,6 +46,10 @@ def state_of(container: Inspected, is_task: bool = False, last_run_s: float = 0)
     # A container that publishes a port is a server, for which even the exit code 0 is a failure.
     if has_succeeded and (is_task or not container.published):
         return State.COMPLETED
+    if container.is_running and container.is_intercepted:
+        return _state_of_program(container)
+    if container.is_running and is_placeholder(container.image):
+        return State.STARTING
     if not container.is_running or health == "unhealthy":
         return State.FAILED
     if is_task or health == "starting":
@@ -59,15 +64,22 @@ def state_of(container: Inspected, is_task: bool = False, last_run_s: float = 0)
     return State.FAILED if container.uptime_s > STARTUP_S else State.STARTING
 
 
+def _state_of_program(container: Inspected) -> State:
+    """A program of the host may take any time to listen, as when it waits for a debugger."""
+    if not container.published:
+        return State.READY
+    is_listening = any(_listens(container, port) for _, port in container.published)
+    return State.READY if container.sockets and is_listening else State.STARTING
+
+
 def _listens(container: Inspected, port: int) -> bool:
     if container.sockets is None:
         return container.uptime_s >= FIRST_RUN_S
     # A published port leads to the container's own address, so it cannot reach a listener on
     # loopback, unless the container is intercepted.
-    is_intercepted = "ServedBy" in container.details.get("Knarr", {})
     for address, number in container.sockets:
         is_loopback = address.startswith("127.") or address == "::1"
-        if number == port and (is_intercepted or not is_loopback):
+        if number == port and (container.is_intercepted or not is_loopback):
             return True
     return False
 

@@ -18,8 +18,10 @@ from enum import Enum, auto
 
 from knarr.control.api.pods.crash_loops import EARLY_CRASH_S
 from knarr.control.insight.docker_subject import Container
-from knarr.ctl.dev.targets.start_order import COMPLETED, HEALTHY
+from knarr.control.insight.interceptions import is_placeholder
+from knarr.ctl.dev.targets.start_order import COMPLETED, HEALTHY, is_program_healthy
 from knarr.ctl.dev.targets.status import CHECK_S, ServiceStatus, State
+from knarr.ctl.projects.compose.model import Service
 
 
 class Phase(Enum):
@@ -73,7 +75,7 @@ class EngineService(ServiceStatus):
         """Whether it runs, but can never become healthy."""
         return any(container.is_running and not container.health for container in self.inspected)
 
-    def meets(self, condition: str) -> bool:
+    def meets(self, condition: str, definition: Service) -> bool:
         """Whether it met a condition of ``depends_on`` at its last check."""
         if self.summary is None:
             return False
@@ -83,7 +85,7 @@ class EngineService(ServiceStatus):
         if condition == COMPLETED:
             return all(_has_succeeded(container) for container in self.inspected)
         if condition == HEALTHY:
-            return all(_is_healthy(container) for container in self.inspected)
+            return all(_is_healthy(container, definition) for container in self.inspected)
         return True
 
     def reset(self) -> None:
@@ -148,5 +150,11 @@ def _has_succeeded(container: Container) -> bool:
     return container.state["Status"] == "exited" and not container.state["ExitCode"]
 
 
-def _is_healthy(container: Container) -> bool:
+def _is_healthy(container: Container, definition: Service) -> bool:
+    if container.is_intercepted:
+        listening = [port for _, port in container.sockets or ()]
+        return is_program_healthy(definition, listening)
+    # A placeholder keeps the health of its last interception until its checks have failed.
+    if is_placeholder(container.image):
+        return False
     return container.is_running and container.health == "healthy"

@@ -316,7 +316,7 @@ class Engine(Containers):
                 continue
             other = self._services[name]
             condition = use["condition"]
-            if other.meets(condition):
+            if other.meets(condition, self.project.services[name]):
                 continue
             is_hopeless = condition == HEALTHY and other.lacks_health_check
             has_ended = other.state in (State.FAILED, State.COMPLETED)

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import NamedTuple
 
+from knarr.containers.interception import PLACEHOLDER
 from knarr.control.api.pods.images import NAMED_IMAGES
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import (
-    PLACEHOLDER,
     PLACEHOLDER_PROGRAM,
     PROJECT,
     SETTINGS,

@@ -11,6 +11,7 @@ from knarr.ctl.dev.local import LocalService
 from knarr.ctl.dev.plan.local import choose, without_build
 from knarr.ctl.dev.project.application import Application, load_application
 from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.targets.start_order import is_program_healthy
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.watch.rules import rules_of
 
@@ -42,6 +43,28 @@ def load(directory: Path, monkeypatch: pytest.MonkeyPatch, name: str, text: str,
     (directory / "Dockerfile").write_text(DOCKERFILE)
     (directory / name).write_text(text)
     return load_application(Selection(**selection), directory, set())
+
+
+@pytest.mark.parametrize(("worker", "is_shared"), [("image: docker.io/library/app:1", True), ("image: other", False)])
+def test_an_image_that_another_service_runs_is_still_built(tmp_path, monkeypatch, worker, is_shared) -> None:
+    text = f"services: {{api: {{build: ., image: 'app:1'}}, worker: {{{worker}}}}}"
+    application = load(tmp_path, monkeypatch, "compose.yaml", text)
+    assert choose(application, "api").is_shared == is_shared
+    assert choose(Application(application.project, [], is_converted=True), "api").is_shared == is_shared
+
+
+@pytest.mark.parametrize(
+    ("service", "listening", "is_healthy"),
+    [
+        ({"expose": [8000]}, [], False),
+        ({"expose": [8000]}, [5678], False),
+        ({"expose": [8000]}, [5678, 8000], True),
+        ({"healthcheck": {"test": ["CMD", "curl", "localhost:8000"]}}, [], False),
+        ({"healthcheck": {"test": ["CMD", "celery", "inspect", "ping"]}}, [], True),
+    ],
+)
+def test_a_local_server_is_healthy_once_it_listens(service, listening, is_healthy) -> None:
+    assert is_program_healthy(service, listening) == is_healthy
 
 
 def test_the_last_build_is_used_and_nothing_is_watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

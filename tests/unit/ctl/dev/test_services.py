@@ -108,7 +108,7 @@ def test_a_container_is_ready_only_with_evidence(settings, state):
 def test_a_removed_container_meets_no_condition(tmp_path, condition, replicas, is_met):
     reporter = Reporter(SimpleNamespace(layout=SimpleNamespace(state_dir=tmp_path)), None, None)
     reporter.check(service := EngineService("db"), [], replicas, is_outdated=False)
-    assert service.meets(condition) is is_met
+    assert service.meets(condition, {}) is is_met
 
 
 def test_a_task_on_the_engine_is_never_ready():

@@ -8,12 +8,15 @@ nothing.
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
+from knarr.containers import interception
 from knarr.control.api import meta
 from knarr.control.api.serialization.documents import Document
 from knarr.control.api.storage.claims import SELECTED_NODE
 from knarr.control.client import Client, errors
+from knarr.control.insight.interceptions import has_placeholder
 from knarr.control.insight.progress import WAITING
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.urls.listeners import observe
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import PROJECT, Key, add_metadata, key_of, template_of
 from knarr.ctl.dev.targets.mounts import file_inode
@@ -24,9 +27,11 @@ from knarr.ctl.dev.targets.pods.templates import REVISION, Version, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.dev.targets.start_order import (
     COMPLETED,
+    HEALTHY,
     HOLD_FIELDS,
     find_waiting,
     has_failed,
+    is_program_healthy,
     meets_condition,
 )
 from knarr.ctl.lib.errors import CtlError
@@ -35,7 +40,7 @@ from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
-from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
 from knarr.rpc.blocking_client import run_blocking
 
 WAITING_FOR_BUILD = "waiting for a build"
@@ -242,7 +247,16 @@ class ComposeDeployment:
                 if not meets_condition(pods, 1, COMPLETED):
                     warn(f"the optional dependency {name} failed to start")
                 return True
+        if condition == HEALTHY:
+            pods = [pod for pod in pods if not self._awaits_program(name, pod)]
         return meets_condition(pods, workload.replicas, condition)
+
+    def _awaits_program(self, name: str, pod: Pod) -> bool:
+        """An intercepted pod is ready even before the host's program has started."""
+        if pod.status.reason != interception.REASON or not self._placed:
+            return has_placeholder(pod)
+        observed = run_blocking(observe(pod, [self._context.ensure_runtime()]))
+        return not is_program_healthy(self._placed.project.services[name], observed.ports or ())
 
     def _live(self, name: str) -> Deployment | Job | None:
         """The object of a service, if it has the current revision."""
