@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 
+from knarr.containers import interception
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.urls.model import scheme_of
 from knarr.ctl.client.urls.published import LOCAL_SUFFIX
@@ -13,11 +14,8 @@ from knarr.ctl.dev.project.skaffold.pipeline import Forward
 
 ROUTES = ("Ingress", "HTTPRoute", "GRPCRoute")
 EXTERNAL_TYPES = ("LoadBalancer", "NodePort")
-DEBUGGER_PORTS = (2345, 5005, 5678, 9229, 40000)
-"""The usual ports of Delve, Java, debugpy and Node.
-
-A debugger takes any connection for its client.
-"""
+DEBUGGER_PORTS = interception.DEBUGGER_PORTS | {40000}
+"""A debugger takes any connection for its client. Guides to Delve in containers often use 40000."""
 
 
 def tcp_services(documents: Sequence[Document]) -> list[Document]:

@@ -10,7 +10,7 @@ from os.path import relpath
 from pathlib import Path
 
 from knarr.ctl.dev.project.application import Application, dockerfile_of, guessed_flags
-from knarr.ctl.dev.project.choice import Choice, Selection, describe_files
+from knarr.ctl.dev.project.choice import Choice, Selection, describe_files, flag_for_file
 from knarr.ctl.dev.project.compose_files import ComposeFiles
 from knarr.ctl.dev.project.discovery.candidates import (
     Candidate,
@@ -201,6 +201,9 @@ def _for_objects(
     if not selection.files:
         chosen = [relpath(name) for name in choice.files]
         options += _other_applications(directory, chosen)
+        if not options and not application.pipeline:
+            options = _additions(directory, choice)
+            has_default = len(options) == 1
     if not options:
         return [Question(NO_OWN_CODE, "")]
     return [_offer_own_code(options, has_default)]
@@ -312,6 +315,22 @@ def _other_applications(directory: Path, chosen: Sequence[str]) -> list[Option]:
             continue
         if candidate.format <= Format.SKAFFOLD and _builds(candidate, directory):
             options.append(candidate.option)
+    return options
+
+
+def _additions(directory: Path, choice: Choice) -> list[Option]:
+    """Each other chart or directory of manifests, together with the chosen ones.
+
+    Manifests without the project's code often have only what it needs, such as its database.
+    """
+    chosen = [relpath(name) for name in choice.files]
+    flags = [(flag_for_file(name), relpath(name)) for name in choice.files]
+    options = []
+    for candidate in find_candidates(directory):
+        is_other = set(candidate.files).isdisjoint(chosen)
+        is_part = candidate.format >= Format.MANIFESTS and not candidate.subproject.parts
+        if is_other and is_part and not candidate.doubt:
+            options.append(option_for(*flags, *candidate.option.flags))
     return options
 
 

@@ -21,7 +21,8 @@ _DOCKERFILE = re.compile(
     r"(?:(.+)[._-])?(?:docker|container)file(?:[._-](?!.*(?:dockerignore|\.md)$)(.+))?", re.I
 )
 _PACKAGING = re.compile(
-    r"\.?docker|dockerfiles|build|package|packaging|deploy|deployments?|images?|containers?|k8s"
+    r"\.?docker|dockerfiles?|build|package|packaging|deploy|deployments?|images?|containers?|k8s",
+    re.IGNORECASE,
 )
 """Directories that hold Dockerfiles rather than code."""
 _UNRELATED = re.compile(r"tests?|e2e|examples?|samples?|docs?|contrib|hack")

@@ -114,6 +114,7 @@ def test_a_broken_manifest_is_not_skipped(text):
         ("api", {"apps/api/Dockerfile": "FROM a\nCOPY go.mod .", "go.mod": ""}, {"apps/api/Dockerfile": "."}),
         ("api", {"deploy/api.dockerfile": "FROM a\nCOPY . ."}, {"deploy/api.dockerfile": "."}),
         ("api", {"docker/Dockerfile.api": "FROM a\nCOPY x .", "api/x": ""}, {"docker/Dockerfile.api": "api"}),
+        ("me/x", {"Dockerfile/Dockerfile.dev": "FROM a\nCOPY . ."}, {"Dockerfile/Dockerfile.dev": "."}),
         ("me/x-a me/x-b", {"a/Dockerfile": "", "b/Dockerfile": ""}, {"a/Dockerfile": "a", "b/Dockerfile": "b"}),
         ("me/x postgres:17", {"Dockerfile": ""}, {"Dockerfile": "."}),
         ("api", {"Dockerfile": "", "src/api/Dockerfile": ""}, {"Dockerfile": "."}),

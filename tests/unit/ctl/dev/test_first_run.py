@@ -90,6 +90,12 @@ def builds(selection):
             "ctl dev --image api=api/Dockerfile --image y=front/Dockerfile",
             ["api", "y"],
         ),
+        (
+            {"k8s/db.yaml": pod("db", "mysql"), "ops/api.yaml": pod("api"), "api/Dockerfile": ""},
+            [""],
+            "ctl dev -f k8s -f ops",
+            ["api"],
+        ),
         ({"compose.yml": PULLED, "Dockerfile": ""}, [""], "ctl dev --image me/shop=Dockerfile", ["web"]),
         (
             {"compose.yml": PULLED, "docker-compose.dev.yml": "services: {web: {build: .}}"},
