@@ -23,6 +23,7 @@ class VolumeController(Controller):
         super().__init__(env)
         self.volumes = env.informer(core.PersistentVolume)
         self.claims = env.informer(core.PersistentVolumeClaim)
+        self.volumes.add_index("claim-uid", lambda volume: [volume.spec.claimRef.uid])
         self.volumes.add_handler(self.enqueue_object)
         self.claims.add_handler(self._claim_changed)
 
@@ -30,6 +31,9 @@ class VolumeController(Controller):
         for claim in (old, new):
             if claim is not None and claim.spec.volumeName:
                 self.queue.add(claim.spec.volumeName)
+        if old is not None:  # a volume that was provisioned for it stays reserved if the claim has bound another
+            for volume in self.volumes.by_index("claim-uid", old.metadata.uid):
+                self.queue.add(volume.metadata.name)
 
     async def sync(self, key: str) -> None:
         """Update the phase of volume ``key``."""

@@ -293,6 +293,20 @@ async def test_an_ephemeral_volume_gets_a_claim_that_its_pod_owns(client: Client
     assert (cluster / created.spec.volumeName).is_dir()
 
 
+async def test_a_volume_is_released_with_its_claim_even_if_that_was_bound_to_another(
+    client: Client, cluster: Path
+) -> None:
+    uid = (await client.create(claim(uid="", volumeName="static"))).metadata.uid
+    await client.create(volume("surplus", claimRef={"namespace": "default", "name": "data", "uid": uid}))
+
+    async def has_phase(phase: str) -> bool:
+        return (await client.get(core.PersistentVolume, "surplus")).status.phase == phase
+
+    await until_async(lambda: has_phase("Bound"))
+    await client.delete(core.PersistentVolumeClaim, "data", "default")
+    await until_async(lambda: has_phase("Released"))
+
+
 async def test_a_deleted_volume_stays_while_it_is_bound(client: Client) -> None:
     uid = (await client.create(claim(uid="", volumeName="disk"))).metadata.uid
     await client.create(volume("disk", claimRef={"namespace": "default", "name": "data", "uid": uid}))
