@@ -42,6 +42,7 @@ _FIELD_OF_FLAG = {
     "--image": "images",
     "--profile": "profiles",
     "--set": "settings",
+    "--values": "values",
 }
 
 

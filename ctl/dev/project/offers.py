@@ -221,11 +221,14 @@ def offer_alternatives(
     if selection.files:
         return []
     chosen = [relpath(name) for name in choice.files or NAMES]
+    manifest_directories = [
+        str(Path(name).parent) for name in chosen if Path(name).is_file() and not choice.is_compose
+    ]
     others = []
     for candidate in find_candidates(directory):
         is_usable = candidate.is_combined or not candidate.doubt
         # A candidate with the faulty files would fail too, whereas empty ones do no harm.
-        is_other = set(candidate.files).isdisjoint(chosen)
+        is_other = set(candidate.files).isdisjoint([*chosen, *manifest_directories])
         has_more = fault == NO_WORKLOAD and set(candidate.files) > set(chosen)
         if is_usable and (is_other or has_more):
             others.append(candidate)

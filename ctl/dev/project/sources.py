@@ -3,6 +3,7 @@
 import os
 from collections.abc import Sequence
 from dataclasses import replace
+from os.path import relpath
 from pathlib import Path
 
 from knarr.control.api.serialization.documents import Document
@@ -109,8 +110,20 @@ def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -
         questions = _find_required_values(releases, err)
         if questions:
             raise UnansweredError(questions) from err
+        _require_values_file(releases, err)
         raise
     return Objects(documents + rendered.documents, rendered.releases)
+
+
+def _require_values_file(releases: Sequence[Release], error: CtlError) -> None:
+    """Raise UnansweredError if a chart has values only for environments, and none is selected."""
+    for release in releases:
+        files = sorted(Path(release.chart).glob("values*.y*ml"))
+        has_values = release.files() or any(file.name == "values.yaml" for file in files)
+        if files and not has_values:
+            options = [option_for(("--values", relpath(file))) for file in files]
+            problem = f"{error}\nThe chart has no values.yaml. Choose its values:"
+            require_choice(problem, options, "Which values should the chart have?")
 
 
 def _names_chart(name: str) -> bool:

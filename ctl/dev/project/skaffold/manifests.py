@@ -164,6 +164,12 @@ def find_releases(
                 version=config.expand(item.get("version", "")),
                 updates_dependencies=not item.get("skipBuildDependencies"),
             )
+            earlier = releases.get((release.namespace, release.name), release)
+            if earlier.chart != release.chart:
+                fail(
+                    f"{module.file}: the charts {earlier.chart} and {release.chart} have the same "
+                    f"release name, {release.name}: rename one, or select one with --module"
+                )
             releases[release.namespace, release.name] = release
             dependencies[release.name] = [config.expand(name) for name in item.get("dependsOn", ())]
     order = _installation_order(dependencies)

@@ -186,6 +186,21 @@ def test_a_placeholder_that_an_answer_builds_is_not_renamed(run):
     assert builds(run(["2"])) == ["b"]
 
 
+@pytest.mark.needs("helm")
+def test_a_chart_without_default_values_offers_those_of_its_environments(run, capsys):
+    files = dict(CHART)
+    files["chart/values-dev.yaml"] = files.pop("chart/values.yaml")
+    write(files | {"Dockerfile": ""})
+    assert builds(run([""])) == ["shop"]
+    assert "ctl dev --values chart/values-dev.yaml\n" in capsys.readouterr().err
+
+
+def test_the_directory_of_an_invalid_manifest_is_no_alternative_to_it(run, capsys):
+    write({"deployment.yaml": pod("a").replace("Pod", "Deployment"), "Dockerfile": ""})
+    run([])
+    assert "-f ." not in capsys.readouterr().err
+
+
 def test_a_dockerfile_is_not_offered_for_a_database(run):
     write({"Dockerfile": "", "k8s/a.yaml": pod("a", "postgres", "redis")})
     assert not builds(run([]))

@@ -54,6 +54,13 @@ def load(files):
     return load_application(Selection(), Path.cwd(), set())
 
 
+def test_two_charts_with_one_release_name_are_refused():
+    charts = {f"{name}/Chart.yaml": f"{{apiVersion: v2, name: {name}, version: 1.0.0}}" for name in "ab"}
+    modules = [HEAD + f"manifests: {{helm: {{releases: [{{name: x, chartPath: {name}}}]}}}}\n" for name in "ab"]
+    with pytest.raises(CtlError, match="have the same release name, x"):
+        load(charts | {"skaffold.yaml": "---\n".join(modules)})
+
+
 @pytest.mark.parametrize("save", [str, lambda text: "\ufeff" + text.replace("\n", "\r\n")], ids=["clean", "windows"])
 def test_artifacts_become_builds(save, tmp_path):
     manifest = pod("a", "me/web:3", "other/web", "me/web@sha256:" + "0" * 64)
