@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 from knarr.ctl.admin.clusters import is_running
-from knarr.ctl.admin.kind.real_kind import REAL_KIND
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError, Failure, explain
 from knarr.ctl.lib.parsing import cli
@@ -338,18 +337,6 @@ def help_command(context: Context, words: Sequence[str] = cli.argument(nargs=-1,
     read(cli.Group("", {"kind": kind}), ["kind", *words, "--help"], Context)
 
 
-@_command("node-image")
-@cli.option("--image", metavar="NAME", help="The name of the image.")
-@cli.option("--base-image", metavar="NAME", help="The image to build on.")
-@cli.option("--type", metavar="TYPE", help="The type of SOURCE.")
-@cli.option("--arch", metavar="ARCH", help="The architecture of the image.")
-def build_node_image(
-    context: Context, source: str = cli.argument(default="", metavar="[SOURCE]"), **options: object
-) -> None:
-    """Not supported: knarr's nodes have no image."""
-    raise CtlError(f"'kind build' is not supported, because knarr's nodes have no image.\n{REAL_KIND}")
-
-
 def _group(name: str, text: str, *commands: cli.Command) -> cli.Group:
     @cli.command()
     @QUIET
@@ -374,7 +361,6 @@ kind = cli.Group(
         "get": _group("get", "List clusters or nodes, or print a kubeconfig.", get_clusters, get_nodes, get_kubeconfig),
         "export": _group("export", "Export a kubeconfig or logs.", export_kubeconfig, export_logs),
         "load": _group("load", "Load images into nodes.", load_docker_image, load_image_archive),
-        "build": _group("build", "Not supported: use the real kind.", build_node_image),
         "version": version,
         "help": help_command,
     },

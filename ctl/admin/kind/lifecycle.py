@@ -20,13 +20,13 @@ from knarr.ctl.admin.down import down
 from knarr.ctl.admin.kind import contexts, docker_cli, system_objects
 from knarr.ctl.admin.kind.config import Config
 from knarr.ctl.admin.kind.control_plane import choose_control_plane
-from knarr.ctl.admin.kind.real_kind import REAL_KIND
 from knarr.ctl.admin.kind.translate import Host, Plan, translate
 from knarr.ctl.admin.up import up
 from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.context import RUNTIME_CHOICES, Context, environment_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.lib.parsing.parser import UsageError, read
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS

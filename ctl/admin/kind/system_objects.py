@@ -14,7 +14,7 @@ from knarr.control.api import errors, meta
 from knarr.control.api.cluster.nodes import CONTROL_PLANE
 from knarr.control.api.networking import ingress
 from knarr.control.client import Client
-from knarr.ctl.admin.kind.real_kind import REAL_KIND
+from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding

@@ -18,8 +18,8 @@ from knarr.control.kubelet.config.thresholds import SettingError
 from knarr.ctl.admin.kind import kubeadm_patches as kubeadm
 from knarr.ctl.admin.kind.config import CONTROL_PLANE, Config, Node, PortMapping, listen_address, protocol_of
 from knarr.ctl.admin.kind.containerd_patches import Registries
-from knarr.ctl.admin.kind.real_kind import REAL_KIND
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.local.state import options, ranges
 from knarr.ctl.local.state.kubeadm_files import original_keys
 from knarr.ctl.local.state.layout import Layout

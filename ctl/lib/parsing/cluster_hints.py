@@ -1,6 +1,6 @@
 """Hints for the commands that users of minikube, kind, k3d, kubeadm, podman and Compose try first. Pure.
 
-Only error messages need it, so it is imported only after a command line has failed.
+Only messages need it, so most commands import it only after their command line has failed.
 """
 
 from __future__ import annotations
@@ -9,6 +9,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+REAL_KIND = (
+    'To run the real kind on knarr\'s engine, use this line in a new shell: ctl up && eval "$(ctl env --docker)"'
+)
+"""The remedy for everything that needs one of kind's own nodes."""
 _START = "'ctl up' starts the cluster"
 _DELETE = "'ctl down' stops the cluster, and 'ctl down --purge' also deletes its data"
 _LIST = "'ctl clusters' lists this host's clusters, and 'ctl config get-contexts' all that kubectl knows"
@@ -53,7 +57,8 @@ COMMANDS: dict[str, str] = {
     **dict.fromkeys(
         ("up -d", "up --detach"), "the cluster always runs in the background; did you mean ctl compose up?"
     ),
-    "kind build": "knarr's nodes have no image: 'ctl up --kubernetes DIRECTORY' runs a control plane that you built",
+    "kind build": "knarr's nodes have no image: 'ctl up --kubernetes DIRECTORY' runs a control plane that you built."
+    f"\n{REAL_KIND}",
     "kind completion": "'ctl completion' completes 'ctl kind'",
     "up --build": "did you mean 'ctl compose up --build', or 'ctl dev'?",
     **dict.fromkeys(("up --driver", "up --disk-size"), f"{_NO_VM}: omit it"),

@@ -30,6 +30,7 @@ kind export logs logs --name e2e
 kind delete cluster --name e2e
 kind delete clusters --all
 kind version
+kind help create cluster
 doctor
 doctor -o json
 demo

@@ -133,7 +133,9 @@ async def test_a_forwarder_that_does_not_know_redirects_is_replaced_with_the_pro
     supervisor_client.launch_when_ready(proxy, layout).release()
     layout.rootless.write_text("{}")
     report = layout.logs / "outside.json"
-    report.write_text(json.dumps({"ports": []} | ({"requests": []} if is_current else {})))
+    report.write_text(
+        json.dumps({"ports": []} | ({"requests": [], "borrowed": []} if is_current else {"requests": []}))
+    )
     with fake_forwarder(str(report)) as own, fake_forwarder(f"{report}.other") as other:
         await restart.restart_components(LocalCluster(layout, SETTINGS), [proxy], lambda line: None)
         assert (own.poll() is None, other.poll() is None) == (is_current, True)
