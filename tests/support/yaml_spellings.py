@@ -63,6 +63,8 @@ class _Speller:
             members.insert(self._rng.choice([0, len(members)]), ("<<", value))
         if members and self._repeats_keys and self._rng.random() < 0.2:
             key, value = self._rng.choice(members)
+            if key == "<<" and isinstance(value, list):
+                value = list(value)  # a copy gets no alias, and Go's tools refuse to merge the alias of a list
             members.insert(0, (key, "repeated" if isinstance(value, str) else value))
         return members
 
