@@ -76,7 +76,7 @@ def test_a_published_port_responds_and_a_port_in_use_on_the_host_is_refused(comp
     assert responds_locally_and_externally(computer, "8081")
     taken = computer.run("ctl", "container", "run", "-d", "-p", "5001:8080", "kubia:v1", check=False)
     assert "address already in use by a program on the host" in taken.stderr
-    registry = computer.run("ctl", "container", "run", "-d", "-p", "5000:8080", "kubia:v1", check=False)
+    registry = computer.run("ctl", "container", "run", "-d", "-p", "10262:8080", "kubia:v1", check=False)
     assert "the cluster's registry" in registry.stderr
     computer.ctl("container", "run", "-d", "--stop-timeout=0", "-p", "443:8080", "kubia:v1")
 
