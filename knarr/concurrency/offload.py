@@ -167,15 +167,18 @@ def _is_main_thread() -> bool:
 
 def _interrupt(number: int, frame: FrameType | None) -> None:
     """Handle the timer's signal. The timer also counts the time of other threads, so the handler reads its own."""
-    if _started_s is not None and time.thread_time() - _started_s >= LOOP_CPU_S and not _is_importing(frame):
+    if _started_s is not None and time.thread_time() - _started_s >= LOOP_CPU_S and not _is_loading(frame):
         _raise_interrupted()
 
 
-def _is_importing(frame: FrameType | None) -> bool:
-    """Whether a module is being loaded. Not every module can be loaded twice."""
-    while frame is not None and "importlib._bootstrap" not in frame.f_code.co_filename:
+def _is_loading(frame: FrameType | None) -> bool:
+    """Whether a module or a file is being read. Not every module can be loaded twice, and a file would stay open."""
+    while frame is not None:
+        module = frame.f_globals.get("__name__", "")
+        if "importlib._bootstrap" in frame.f_code.co_filename or module.partition(".")[0] == "pathlib":
+            return True
         frame = frame.f_back
-    return frame is not None
+    return False
 
 
 async def _in_thread(function: Callable[[], R]) -> R:

@@ -101,3 +101,20 @@ async def test_the_tests_notice_a_function_that_cannot_run_again() -> None:
         await offload.compute(setattr, metadata, "name", "b")
         await offload.compute(lambda: found.append(1))
     assert [text.partition(" ")[2] for text in violations] == ["changes its ObjectMeta", "changes its list"]
+
+
+async def test_a_function_is_not_interrupted_while_it_opens_a_file(tmp_path):
+    steps = []
+
+    class SlowPath(type(tmp_path)):
+        def __fspath__(self):
+            steps.append("began")
+            deadline = time.thread_time() + 5 * offload.LOOP_CPU_S
+            while time.thread_time() < deadline:
+                pass
+            steps.append("ended")
+            return super().__fspath__()
+
+    (tmp_path / "table").write_text("rows")
+    assert await offload.compute(SlowPath(tmp_path, "table").read_text) == "rows"
+    assert steps.count("began") == steps.count("ended")
