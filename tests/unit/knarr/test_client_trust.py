@@ -132,11 +132,14 @@ async def test_open_connections_and_resumed_sessions_are_checked(site, kind, rej
     context.maximum_version = version
 
     def exchange():
+        # The client does not resume the session of a connection that broke, so another one supplies the session.
+        with site.connect(context) as earlier:
+            assert status_of(earlier) == 200
+            session = earlier.sock.session
+        with site.connect(context, session) as resumed:
+            assert status_of(resumed) == 200
         with site.connect(context) as first:
             assert status_of(first) == 200
-            session = first.sock.session
-            with site.connect(context, session) as resumed:
-                assert status_of(resumed) == 200
             if event == "expiry":
                 site.offset_s = 2 * DAY_S
             else:
