@@ -1,4 +1,4 @@
-"""Serves the connections that the kernel redirects to the registry from a port that belongs to whoever binds it.
+"""Serves the connections that the kernel redirects to the registry from a port that any process may bind.
 
 The proxy removes such a redirect within seconds after another program has bound the port
 (``proxy/userspace/redirects.py``). No image may reach the wrong registry meanwhile, so there are two rules:
