@@ -18,7 +18,8 @@ from knarr.streams.spdy.codec import Data, GoAway, Reset
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from knarr.streams.spdy.link import SpdyLink
 
-COMMAND, FORWARD = "v4.channel.k8s.io", "portforward.k8s.io"
+COMMAND = "v4.channel.k8s.io"
+FORWARD = "portforward.k8s.io"
 FRAME_BYTES = 32 << 10
 KEEPALIVE_S = 60.0
 """Interval of the empty frames that keep the server from closing a forwarded connection as idle, seconds."""

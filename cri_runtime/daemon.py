@@ -136,7 +136,8 @@ async def serve(config: Config) -> None:
         runtime.cdi_directories = [Path(path) for path in config.cdi_spec_dirs.split(",") if path]
         containers = Containers(runtime)
         sandboxes = Sandboxes(runtime, containers)
-        execs, layers = Execs(runtime), LayerUsage(runtime)
+        execs = Execs(runtime)
+        layers = LayerUsage(runtime)
         stack.callback(execs.close)
         stack.callback(layers.close)
         stack.push_async_callback(_disconnect, runtime)
@@ -186,7 +187,8 @@ def _create_activator(runtime: RuntimeState, config: Config, stack: AsyncExitSta
     logged."""
     if config.engine_dir is None:
         return EngineActivator(runtime)
-    path, listeners = Path(config.listen.removeprefix("unix://")).with_name(engine.SOCKET), []
+    path = Path(config.listen.removeprefix("unix://")).with_name(engine.SOCKET)
+    listeners = []
     try:
         listeners.append(stack.enter_context(sockets.listen(path)))
         if config.engine_tcp:
@@ -217,7 +219,8 @@ def make_network(config: Config) -> Network:
         return CNINetwork(config.cni_conf_dir, config.cni_bin_dir, config.state / "network")
 
     def bridge(pod_cidr: str) -> Network:
-        cluster, host = config.cluster_cidr.split(","), config.host_network
+        cluster = config.cluster_cidr.split(",")
+        host = config.host_network
         return BridgeNetwork(config.bridge, pod_cidr, config.state / "network", cluster_cidrs=cluster, host=host)
 
     return bridge(config.pod_cidr) if config.pod_cidr else AssignedNetwork(config.root / "pod-cidr", bridge)

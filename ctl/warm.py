@@ -81,7 +81,8 @@ def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
 
     if not (process := read_pid_file(directory / warm.SUPERVISOR)):
         return
-    supervisor, listener = pidfd_open(process.pid), socket.socket(socket.AF_UNIX)
+    supervisor = pidfd_open(process.pid)
+    listener = socket.socket(socket.AF_UNIX)
     (directory / warm.SOCKET).unlink(missing_ok=True)
     os.umask(0o177)
     listener.bind(str(directory / warm.SOCKET))
@@ -89,7 +90,8 @@ def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
         if not process.alive():
             return
         importlib.import_module(module)
-    files, server = module_mtimes(), os.getpid()
+    files = module_mtimes()
+    server = os.getpid()
     gc.freeze()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the forks
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the first client may have ignored it

@@ -97,7 +97,8 @@ def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
     from knarr.ctl.testkit.watchdog import Watchdog
 
     config = request.config
-    nodes, machines = int(config.getini("knarr_nodes") or 1), int(config.getini("knarr_machines"))
+    nodes = int(config.getini("knarr_nodes") or 1)
+    machines = int(config.getini("knarr_machines"))
     cluster = api.Cluster(
         nodes=nodes,
         rest=True,
@@ -136,9 +137,11 @@ def knarr_session(request: pytest.FixtureRequest) -> Iterator[api.TemporaryClust
 
 def _configured_kubernetes(config: pytest.Config) -> str:
     """A version, or a directory. That of the setting is relative to the rootdir."""
-    value, base = config.getoption("knarr_kubernetes"), config.invocation_params.dir
+    value = config.getoption("knarr_kubernetes")
+    base = config.invocation_params.dir
     if value is None:
-        value, base = config.getini("knarr_kubernetes"), config.rootpath
+        value = config.getini("knarr_kubernetes")
+        base = config.rootpath
     return str(base / value if value and (base / str(value) / "kube-apiserver").exists() else value)
 
 
@@ -182,7 +185,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     report = (yield).get_result()
     if not report.failed:
         return
-    fixtures, stash = getattr(item, "fixturenames", ()), item.config.stash
+    fixtures = getattr(item, "fixturenames", ())
+    stash = item.config.stash
     cluster = stash.get(_SESSION, None) if "knarr_session" in fixtures else None
     if cluster and report.when != "teardown":
         for namespace in cluster.namespaces:

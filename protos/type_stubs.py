@@ -76,7 +76,8 @@ def _declare_service(service: ServiceDescriptorProto, classes: Mapping[str, str]
     yield f"class {service.name}Stub:"
     yield "    def __init__(self, channel: Any) -> None: ..."
     for method in service.method:
-        request, response = classes[method.input_type], classes[method.output_type]
+        request = classes[method.input_type]
+        response = classes[method.output_type]
         if method.client_streaming:
             request = f"AsyncIterable[{request}] | Iterable[{request}] | None = None"
         call = "StreamCall" if method.server_streaming else "UnaryCall"

@@ -81,7 +81,8 @@ class Executors:
     """Holds the plan of each service, and divides it between the executors. Call :meth:`keep` after changes."""
 
     def __init__(self, proxy: Executor, kernel: KernelTable) -> None:
-        self.proxy, self.kernel = proxy, kernel
+        self.proxy = proxy
+        self.kernel = kernel
         self._pods: Ranges = ()
         self._plans: dict[str, Sequence[Listener]] = {}
         self._owners: dict[tuple[bool, tuple[str, str, int]], str] = {}  # the kernel has one entry per address

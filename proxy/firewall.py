@@ -114,7 +114,8 @@ class ServiceFilter:
         if self._table not in existing:
             self._socket.request(*replace_table(self._table))
         services = [network.partition("/")[0] for network in self._services] or [packets.EXTERNAL]
-        bridges, uplink = kernel.pod_bridges(), kernel.uplink()
+        bridges = kernel.pod_bridges()
+        uplink = kernel.uplink()
         samples = (packets.service_packets(bridge, POD, address, uplink) for bridge in bridges for address in services)
         self._firewall.open([packet for group in samples for packet in group])
         return existing

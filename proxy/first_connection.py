@@ -32,7 +32,9 @@ class FirstConnections:
     """Queues first connections; ``run`` reports them. ``slices_at`` looks up the endpoints of an address."""
 
     def __init__(self, client: Client, node: str, slices_at: Callable[[str], Iterable[EndpointSlice]]) -> None:
-        self._client, self._node, self._slices_at = client, node, slices_at
+        self._client = client
+        self._node = node
+        self._slices_at = slices_at
         self._old: frozenset[str] | None = None
         self._reported: OrderedDict[str, None] = OrderedDict()
         self._queue: deque[core.Event] = deque()

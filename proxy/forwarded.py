@@ -12,7 +12,8 @@ from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.proxy.planning.services import plan_listeners
 from knarr.proxy.userspace.conflicts import Report
 
-POLL_S, REPEAT_S = 2.0, 30.0
+POLL_S = 2.0
+REPEAT_S = 30.0
 
 Endpoint = tuple[str, str, int]
 
@@ -46,7 +47,8 @@ async def follow(path: Path, services: Callable[[], Iterable[Service]], report: 
             for listener in plan_listeners(service, ()):
                 if listener.endpoint in changes:
                     report(meta.key(service), listener.endpoint, changes[listener.endpoint])
-        reported, reported_at = blocked, time.monotonic()
+        reported = blocked
+        reported_at = time.monotonic()
 
 
 def _read_blocked(path: Path) -> dict[Endpoint, str]:

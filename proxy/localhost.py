@@ -51,7 +51,9 @@ class LocalhostPorts:
 
     def keep(self, services: Iterable[Service]) -> None:
         """Open and close listeners. Call it when the services change, and periodically."""
-        plan, now, own = plan_localhost(services), time.monotonic(), self._plane.redirects.own_sockets
+        plan = plan_localhost(services)
+        now = time.monotonic()
+        own = self._plane.redirects.own_sockets
         self._yielded_at = {end: since for end, since in self._yielded_at.items() if now - since < YIELD_S}
         self._yielded_at |= {end: now for end in plan.keys() - own if not is_free(*end)}
         self._plane.redirects.own_sockets = own = plan.keys() - self._yielded_at.keys()

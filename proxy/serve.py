@@ -216,7 +216,8 @@ async def _announce_addresses(addresses: LanAddresses, ready: asyncio.Event) -> 
 
 
 async def _watch_file(path: Path, node: str, executors: Executors, first: Plans, ready: asyncio.Event) -> None:
-    listeners, known = first, set[str]()
+    listeners = first
+    known = set[str]()
     async with manifests.changes(path) as changed:
         while True:
             for key in (*(known - listeners.keys()), *listeners):

@@ -27,7 +27,8 @@ class Proxy(proxy_pb2_grpc.ProxyServicer):
 
 async def describe(plane: DataPlane, text: Text) -> None:
     """Add the connection metrics of each service to a /metrics response."""
-    total, accepted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
+    total = Counter[tuple[str, str]]()
+    accepted = Counter[tuple[str, str]]()
     for status in await plane.status():
         key = status.listener.namespace, status.listener.service
         accepted[key] += status.accepted

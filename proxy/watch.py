@@ -102,7 +102,8 @@ class ServiceWatch:
     ) -> None:
         self._borrowed_ports = borrowed_ports or {}
         self._dev_ports = dev_ports
-        self._zone, self._has_host_ports = zone, host_ports
+        self._zone = zone
+        self._has_host_ports = host_ports
         self.silent: Collection[str] = ()
         self.host_addresses: list[str] = []
         self._plane = plane
@@ -127,7 +128,8 @@ class ServiceWatch:
         self._slices.add_index("address", lambda slice_: {ip for end in slice_.endpoints for ip in end.addresses})
         self._first_connections = FirstConnections(client, node, self.slices_at)
         self._events = EventRecorder(client, "proxy", node)
-        plane.on_first, plane.on_refusal = self._first_connections.note, self._report_refusal
+        plane.on_first = self._first_connections.note
+        plane.on_refusal = self._report_refusal
         self._portability = PortabilityEvents(self._events)
         plane.on_retry = self._report_retry
         self._conflicts = Conflicts(self._events, self.service)
@@ -269,11 +271,13 @@ class ServiceWatch:
         self._wake.set()
 
     async def _step(self) -> None:
-        dirty, self._dirty = sorted(self._dirty), set()
+        dirty = sorted(self._dirty)
+        self._dirty = set()
         for count, key in enumerate(dirty, 1):
             service = self._services.get(key)
             listeners = []
-            slices, endpoints = self._slices.by_index("service", key), self._endpoints.get(key)
+            slices = self._slices.by_index("service", key)
+            endpoints = self._endpoints.get(key)
             is_dns = service is not None and service.spec.clusterIP == (self._dns or None)
             if is_dns and service is not None:
                 await self.dns_handover.give(not _has_pods(service, slices, endpoints))
@@ -306,7 +310,8 @@ class ServiceWatch:
         load balancers by ``healthCheckNodePort``, clients on the LAN by ARP."""
         service = service or Service()
         nodes = {self._node, *(site.node for site in self._sites)}
-        listeners, port = plan_outside(service, slices, endpoints, nodes), service.spec.healthCheckNodePort
+        listeners = plan_outside(service, slices, endpoints, nodes)
+        port = service.spec.healthCheckNodePort
         self._health_ports.replace(key, port, count_ready(service, slices, endpoints, nodes) if port else 0)
         holders: dict[str, set[str]] = {}
         silent = self._addresses.silent

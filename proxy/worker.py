@@ -48,7 +48,8 @@ class LoadReporter:
     """Reports the share of a CPU that this process uses: every second, from a new connection until it is idle."""
 
     def __init__(self, reactor: Reactor, report: Callable[[float], None]) -> None:
-        self._reactor, self._report_load = reactor, report
+        self._reactor = reactor
+        self._report_load = report
         self._since: tuple[float, float] | None = None
 
     def begin(self) -> None:

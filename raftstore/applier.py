@@ -36,7 +36,8 @@ class Applier:
         neighbors: PeerTracker,
         election_timeout_s: float,
     ) -> None:
-        self._cluster_id, self._id = identity.cluster_id, identity.member_id
+        self._cluster_id = identity.cluster_id
+        self._id = identity.member_id
         self._node = node
         self._state_machine = state_machine
         self._proposals = proposals
@@ -68,7 +69,9 @@ class Applier:
     def _apply_command(self, entry: Entry, events: list[Event]) -> tuple[Waiter | None, Any]:
         waiter = self._proposals.take(command.id_of(entry.data))
         if waiter is not None and waiter.kind is not None:
-            kind, request, identity = waiter.kind, waiter.request, waiter.caller
+            kind = waiter.kind
+            request = waiter.request
+            identity = waiter.caller
         else:
             kind, _, request, identity = command.decode(entry.data)
         outcome, new_events = self._state_machine.apply(entry.index, entry.term, kind, request, identity)
@@ -81,7 +84,9 @@ class Applier:
         if waiter is None:
             return None, outcome
         header = outcome.header
-        header.cluster_id, header.member_id, header.raft_term = self._cluster_id, self._id, self._node.term
+        header.cluster_id = self._cluster_id
+        header.member_id = self._id
+        header.raft_term = self._node.term
         return waiter, outcome
 
     def _on_term_started(self, term: int) -> None:

@@ -49,7 +49,8 @@ class DiskFullRetrier:
                     return
                 except DiskFull as err:
                     if not has_failed:
-                        has_failed, self._waiting = True, self._waiting + 1
+                        has_failed = True
+                        self._waiting = self._waiting + 1
                         log.error("the disk is full or read-only: writes are blocked", extra={"cause": str(err)})
                 if full is not None:
                     await full()
@@ -126,7 +127,8 @@ class Checkpoints:
                     waiter.set_result(None)
 
     async def _write(self, node: Node) -> None:
-        state_machine, backend = self._state_machine, self._state_machine.backend
+        state_machine = self._state_machine
+        backend = self._state_machine.backend
         async with self.lock:
             await self.finish_compaction()
             index, term = state_machine.applied_index, state_machine.applied_term

@@ -388,11 +388,13 @@ class Client:
         repeatable: Callable[[grpc.aio.AioRpcError], bool],
     ) -> M:
         """Call ``method``, and retry on other endpoints while they are unavailable and the error is ``repeatable``."""
-        loop, request = asyncio.get_running_loop(), self._add_namespace(request)
+        loop = asyncio.get_running_loop()
+        request = self._add_namespace(request)
         deadline = loop.time() + self._timeout_s
         cause: grpc.aio.AioRpcError | None = None
         while True:
-            remaining_s, endpoint = deadline - loop.time(), self._endpoint
+            remaining_s = deadline - loop.time()
+            endpoint = self._endpoint
             try:
                 return self._strip_namespace(await method(endpoint)(request, timeout=remaining_s))
             except grpc.aio.AioRpcError as err:

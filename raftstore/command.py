@@ -100,7 +100,8 @@ def id_of(data: bytes) -> int:
 def decode(data: bytes) -> Command:
     """Decode a command. Raises ValueError for a kind of a newer version."""
     number, id = _HEAD.unpack_from(data)
-    caller, start = ANONYMOUS, _HEAD.size
+    caller = ANONYMOUS
+    start = _HEAD.size
     if number & _HAS_IDENTITY:
         revision, size = _IDENTITY.unpack_from(data, start)
         start += _IDENTITY.size

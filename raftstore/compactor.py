@@ -43,7 +43,8 @@ class Periodic:
             self._samples.appendleft((now - self._retention_s, old))
         if old <= max(self._last, 1) or now - self._last_at < self._period_s - self.interval_s / 2:
             return 0
-        self._last_at, self._last = now, old
+        self._last_at = now
+        self._last = old
         return old
 
 

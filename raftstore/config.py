@@ -88,7 +88,8 @@ class Config:
 
         As in etcd, a plain number means hours in the mode periodic and revisions in the mode revision.
         """
-        mode, text = self.auto_compaction_mode, self.auto_compaction_retention
+        mode = self.auto_compaction_mode
+        text = self.auto_compaction_retention
         try:
             if mode == "revision":
                 return ByRevision(int(text)) if int(text) > 0 else None

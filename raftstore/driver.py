@@ -56,7 +56,9 @@ class Driver:
 
     async def run(self) -> None:
         """Process the core's work until canceled."""
-        node, shell, campaigned = self._node, self._shell, False
+        node = self._node
+        shell = self._shell
+        campaigned = False
         try:
             while True:
                 self._wake.clear()

@@ -128,7 +128,8 @@ class Member:
         self.leases = LeaseClock(self.lessor, self.propose_locally)
 
         self.identity = raft_pb2.Identity(cluster_id=self.cluster_id, member_id=self.id)
-        copy, notify = self.checkpoints.copy, self._driver.notify
+        copy = self.checkpoints.copy
+        notify = self._driver.notify
         self.neighbors = PeerTracker(
             config, self.identity, self.node, self.state_machine, self._log, copy, notify, self.fail
         )

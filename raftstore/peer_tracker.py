@@ -53,7 +53,8 @@ class PeerTracker:
     def use_members(self) -> None:
         """Connect to the members of the applied membership, and to discovered ones."""
         check_name(self._config, self._id, self._state_machine)  # again, since names may come from the log
-        members, removed = self._state_machine.membership.members, self._state_machine.membership.removed
+        members = self._state_machine.membership.members
+        removed = self._state_machine.membership.removed
         urls = {id: [*member.peerURLs] for id, member in members.items()}
         for id, member in list(self._discovered.items()):
             if id in removed or {*member.peerURLs} <= {*urls.get(id, ())}:

@@ -68,7 +68,8 @@ class Members:
     """The members that respond at ``urls``, and all others that they know. Use it with ``async with``."""
 
     def __init__(self, urls: Sequence[str], tls: TLS | None) -> None:
-        self._tls, self._stubs = tls, dict[str, rpc.RaftStub]()
+        self._tls = tls
+        self._stubs = dict[str, rpc.RaftStub]()
         self._channels: list[grpc.aio.Channel] = []
         self._urls = urls
         self._cluster_id = 0

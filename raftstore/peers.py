@@ -142,7 +142,9 @@ class Link:
 
     async def run(self) -> None:
         """Keep the stream open until canceled, reconnecting when it ends."""
-        pause_s, attempt, logged_kind = 0.05, 0, ""
+        pause_s = 0.05
+        attempt = 0
+        logged_kind = ""
         while True:
             url = self.urls[attempt % len(self.urls)]
             attempt += 1
@@ -196,7 +198,9 @@ class Link:
                 stream = await open_stream(url, _STEP, tls, PEER_PING_INTERVAL_S, PEER_PING_TIMEOUT_S)
             try:
                 stream.send(pb.StepRequest(sender=identity, to=self.id).SerializeToString())
-                self._stub, self._stream, self.connected_at = stub, stream, time.monotonic()
+                self._stub = stub
+                self._stream = stream
+                self.connected_at = time.monotonic()
                 log.info("connected to a member", extra={"peer": f"{self.id:x}", "url": url})
                 return await stream.wait_for_end()
             finally:

@@ -86,7 +86,8 @@ def _check_continuity(config: Config, wal: Wal, state_machine: StateMachine, ent
     A database without a matching log is valid if it is a snapshot installed just before a crash. The only member of a
     cluster gets no snapshots, so in that case the log is missing.
     """
-    applied, conf_state = state_machine.applied_index, state_machine.membership.conf_state
+    applied = state_machine.applied_index
+    conf_state = state_machine.membership.conf_state
     is_only_member = conf_state is not None and conf_state.members == {wal.identity.member_id}
     is_only_member |= not wal.recovered.hard_state.term and config.initial_cluster_state == "new"
     if (entries and entries[0].index > applied + 1) or (is_only_member and wal.last_index < applied):

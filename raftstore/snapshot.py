@@ -176,7 +176,8 @@ def salvage(data_dir: Path, path: Path, scratch: Path) -> None:
         backend = Backend(scratch, 4 * size + _MAP_HEADROOM_BYTES)
         resources.callback(backend.close)
         state_machine = StateMachine(backend, SimpleTokens(lambda: 0.0))
-        applied, term = state_machine.applied_index, state_machine.applied_term
+        applied = state_machine.applied_index
+        term = state_machine.applied_term
         # A database that came from the leader just before a crash may be ahead of the log, or contradict it.
         if all(entry.term == term for entry in entries if entry.index == applied):
             for entry in entries:

@@ -39,7 +39,8 @@ def on_page_markdown(markdown: str, **_: Any) -> str:
 
 def reachable_files() -> set[str]:
     """The files that links lead to from the README, relative to the repository."""
-    found, pending = set(), ["README.md"]
+    found = set()
+    pending = ["README.md"]
     while pending:
         name = pending.pop()
         if name not in found and (ROOT / name).is_file():

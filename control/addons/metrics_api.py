@@ -29,9 +29,11 @@ class MetricsApi:
     """The HTTP handlers. ``tls`` is the client certificate for kubelets."""
 
     def __init__(self, env: Environment, tls: TLS | None) -> None:
-        self._env, self._tls = env, tls
+        self._env = env
+        self._tls = tls
         self._kubelets: dict[str, HttpKubelet] = {}
-        nodes, pods = env.informer(Node), env.informer(Pod)
+        nodes = env.informer(Node)
+        pods = env.informer(Pod)
         self._usage = UsageCollector(nodes.list, lambda space, name: pods.get(f"{space}/{name}"), self._kubelet_of)
 
     def application(self) -> web.Application:
@@ -61,7 +63,8 @@ class MetricsApi:
         return web.Response(text="ok")
 
     async def _in_scope(self, request: web.Request) -> tuple[Kind, list[Any]]:
-        kind, namespace = BY_PLURAL[request.match_info["plural"]], request.match_info.get("namespace")
+        kind = BY_PLURAL[request.match_info["plural"]]
+        namespace = request.match_info.get("namespace")
         objects = [obj for obj in await self._usage.objects(kind) if namespace in (None, obj.metadata.namespace)]
         return kind, sorted(objects, key=lambda obj: (obj.metadata.namespace, obj.metadata.name))
 

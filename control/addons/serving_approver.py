@@ -41,7 +41,8 @@ class ServingApprover(Controller):
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
         self._requests = env.informer(CertificateSigningRequest)
-        self._nodes, self._services = env.informer(Node), env.informer(Service)
+        self._nodes = env.informer(Node)
+        self._services = env.informer(Service)
         self._requests.add_handler(self.enqueue_object)
 
     async def sync(self, key: str) -> None:

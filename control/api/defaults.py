@@ -47,7 +47,9 @@ INT32_MAX = 2**31 - 1
 RBAC = "rbac.authorization.k8s.io"
 
 # Scaling policies of an autoscaler whose ``behavior`` omits them: (type, value), each per 15 seconds.
-SCALE_UP, SCALE_DOWN, SCALE_PERIOD_S = (("Pods", 4), ("Percent", 100)), (("Percent", 100),), 15
+SCALE_UP = (("Pods", 4), ("Percent", 100))
+SCALE_DOWN = (("Percent", 100),)
+SCALE_PERIOD_S = 15
 
 
 def set_defaults(obj: ApiObject, kind: Kind | None = None) -> None:
@@ -220,7 +222,8 @@ def default_replica_set(obj: ReplicaSet) -> None:
 
 
 def _percent(target: IntOrString, text: str) -> None:
-    target.type, target.strVal = 1, text
+    target.type = 1
+    target.strVal = text
 
 
 def default_deployment(obj: Deployment) -> None:
@@ -245,7 +248,8 @@ def default_daemon_set(obj: DaemonSet) -> None:
         for name, value in (("maxUnavailable", 1), ("maxSurge", 0)):
             if not rolling.HasField(name):
                 target = getattr(rolling, name)
-                target.type, target.intVal = 0, value
+                target.type = 0
+                target.intVal = value
     default_pod_spec(spec.template.spec)
 
 
@@ -479,7 +483,8 @@ def default_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler) -> None:
     if not spec.metrics:
         metric = spec.metrics.add(type="Resource")
         metric.resource.name = "cpu"
-        metric.resource.target.type, metric.resource.target.averageUtilization = "Utilization", 80
+        metric.resource.target.type = "Utilization"
+        metric.resource.target.averageUtilization = 80
     if spec.HasField("behavior"):
         default_behavior(spec.behavior)
 

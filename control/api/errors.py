@@ -69,43 +69,50 @@ class ApiError(Exception):
 class BadRequest(ApiError):
     """The request is malformed, for example an unknown field, a wrong type, or a selector that does not parse."""
 
-    code, reason = 400, "BadRequest"
+    code = 400
+    reason = "BadRequest"
 
 
 class Unauthorized(ApiError):
     """No identity, or one that this cluster's CA did not sign."""
 
-    code, reason = 401, "Unauthorized"
+    code = 401
+    reason = "Unauthorized"
 
 
 class Forbidden(ApiError):
     """The identity may not do this, or the object's state does not allow it."""
 
-    code, reason = 403, "Forbidden"
+    code = 403
+    reason = "Forbidden"
 
 
 class NotFound(ApiError):
     """No such object."""
 
-    code, reason = 404, "NotFound"
+    code = 404
+    reason = "NotFound"
 
 
 class MethodNotAllowed(ApiError):
     """The kind does not have this verb or subresource."""
 
-    code, reason = 405, "MethodNotAllowed"
+    code = 405
+    reason = "MethodNotAllowed"
 
 
 class AlreadyExists(ApiError):
     """An object with this name already exists."""
 
-    code, reason = 409, "AlreadyExists"
+    code = 409
+    reason = "AlreadyExists"
 
 
 class Conflict(ApiError):
     """The object changed since it was read, or a precondition does not hold. Read it again and retry."""
 
-    code, reason = 409, "Conflict"
+    code = 409
+    reason = "Conflict"
 
 
 class Expired(ApiError):
@@ -114,7 +121,8 @@ class Expired(ApiError):
     ``continue_token``, if there is one, continues a list with the objects as they are now.
     """
 
-    code, reason = 410, "Expired"
+    code = 410
+    reason = "Expired"
 
     def __init__(self, message: str, details: Details | None = None, continue_token: str = "") -> None:
         super().__init__(message, details)
@@ -124,49 +132,57 @@ class Expired(ApiError):
 class TooLarge(ApiError):
     """The body, or the resulting object, exceeds a limit; the message names the limit."""
 
-    code, reason = 413, "RequestEntityTooLarge"
+    code = 413
+    reason = "RequestEntityTooLarge"
 
 
 class UnsupportedMediaType(ApiError):
     """The request does not accept the type of its body or patch; the message lists the accepted types."""
 
-    code, reason = 415, "UnsupportedMediaType"
+    code = 415
+    reason = "UnsupportedMediaType"
 
 
 class Invalid(ApiError):
     """The object fails validation; ``details.causes`` has one entry per field."""
 
-    code, reason = 422, "Invalid"
+    code = 422
+    reason = "Invalid"
 
 
 class TooManyRequests(ApiError):
     """Refused for now. Retry after ``details.retry_after_seconds``."""
 
-    code, reason = 429, "TooManyRequests"
+    code = 429
+    reason = "TooManyRequests"
 
 
 class InternalError(ApiError):
     """The server failed; its log has the cause."""
 
-    code, reason = 500, "InternalError"
+    code = 500
+    reason = "InternalError"
 
 
 class NotImplementedYet(ApiError):
     """This version of the server does not have the verb."""
 
-    code, reason = 501, "NotImplemented"
+    code = 501
+    reason = "NotImplemented"
 
 
 class Unavailable(ApiError):
     """The server, or its store, cannot be reached. Retry."""
 
-    code, reason = 503, "ServiceUnavailable"
+    code = 503
+    reason = "ServiceUnavailable"
 
 
 class Timeout(ApiError):
     """No response in time; a write may or may not have happened."""
 
-    code, reason = 504, "Timeout"
+    code = 504
+    reason = "Timeout"
 
 
 def about(kind: Kind, name: str = "", causes: Sequence[Cause] = ()) -> Details:

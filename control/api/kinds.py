@@ -255,13 +255,18 @@ def stored_kind(kind: Kind) -> Kind:
 
 KNOWN = Kinds()
 
-define, defined, stored, served = KNOWN.define, KNOWN.defined, KNOWN.stored, KNOWN.served
+define = KNOWN.define
+defined = KNOWN.defined
+stored = KNOWN.stored
+served = KNOWN.served
 by_kind, by_path, by_name, by_message, by_class = (
     *(KNOWN.by_kind, KNOWN.by_path, KNOWN.by_name),
     *(KNOWN.by_message, KNOWN.by_class),
 )
-similar, in_category = KNOWN.similar, KNOWN.in_category
-message_type, object_class = KNOWN.message_type, KNOWN.object_class
+similar = KNOWN.similar
+in_category = KNOWN.in_category
+message_type = KNOWN.message_type
+object_class = KNOWN.object_class
 
 ask: Callable[[str], None] | None = None
 """Assign a function to this as an alternative to ``KNOWN.ask``."""

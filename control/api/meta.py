@@ -121,7 +121,9 @@ def set_condition(conditions: Conditions, type_: str, status: str, reason: str =
         condition = conditions.add(type=type_)
     if condition.status != status:
         condition.lastTransitionTime.CopyFrom(times.now())
-    condition.status, condition.reason, condition.message = status, reason, message
+    condition.status = status
+    condition.reason = reason
+    condition.message = message
     return True
 
 

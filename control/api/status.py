@@ -9,10 +9,13 @@ BY_CODE = {class_.code: class_ for class_ in ApiError.subclasses.values() if cla
 
 def to_status(err: ApiError) -> Status:
     """The Status message for ``err``."""
-    details, status = err.details, Status(status="Failure", message=err.message, reason=err.reason, code=err.code)
+    details = err.details
+    status = Status(status="Failure", message=err.message, reason=err.reason, code=err.code)
     if details != Details():
-        status.details.name, status.details.group = details.name, details.group
-        status.details.kind, status.details.uid = details.kind, details.uid
+        status.details.name = details.name
+        status.details.group = details.group
+        status.details.kind = details.kind
+        status.details.uid = details.uid
         status.details.retryAfterSeconds = details.retry_after_seconds
         status.details.causes.extend(
             StatusCause(reason=cause.reason, message=cause.message, field=cause.field) for cause in details.causes

@@ -14,7 +14,9 @@ from knarr.control.api.fieldmanager.managedfields import manager_name
 from knarr.control.api.security import nodecertificates
 from knarr.protos.k8s.authentication_v1_pb2 import ExtraValue, UserInfo
 
-MASTERS, AUTHENTICATED, UNAUTHENTICATED = "system:masters", "system:authenticated", "system:unauthenticated"
+MASTERS = "system:masters"
+AUTHENTICATED = "system:authenticated"
+UNAUTHENTICATED = "system:unauthenticated"
 PROXY = "system:kube-proxy"
 SERVER_MANAGER = "kube-apiserver"
 """The field manager of the server's own writes."""

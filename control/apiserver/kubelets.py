@@ -346,7 +346,8 @@ def stats_of(summary: dict[str, Any]) -> pb.StatsResponse:
 
 def _usage(stats: dict[str, Any]) -> pb.Usage:
     """Parts that the kubelet has not measured yet are missing, and count as 0."""
-    cpu, memory = stats.get("cpu") or {}, stats.get("memory") or {}
+    cpu = stats.get("cpu") or {}
+    memory = stats.get("memory") or {}
     seconds, nanos = times.parse_rfc3339(cpu.get("time") or memory.get("time") or "1970-01-01T00:00:00Z")
     return pb.Usage(
         cpu_nano_cores=cpu.get("usageNanoCores", 0),

@@ -329,7 +329,8 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
     async with apiserver(options) as registry:
         relay = NodeRelay(registry, options.kubelet_tls)
         registry.measure = Usage(registry.feed, relay).objects
-        registry.spans, registry.kubelet_of = relay.spans, relay.kubelet_of
+        registry.spans = relay.spans
+        registry.kubelet_of = relay.kubelet_of
 
         async def describe(text: Text) -> None:
             registry.auditor.requests.write(text)
@@ -339,7 +340,8 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
 
         registry.metrics = partial(page_of, describe)
         server = metrics_server(describe, partial(_metrics_denial, registry.feed))
-        gateway, own_name = _gateway(options, registry, relay), f"{socket.gethostname()}/{options.listen}"
+        gateway = _gateway(options, registry, relay)
+        own_name = f"{socket.gethostname()}/{options.listen}"
         host = Host(options.ui_engine_socket, options.forwarded_ports_file)
         page = WebUI(options.ui_listen, gateway, registry.store, own_name, host) if options.ui_listen else None
         add_ClusterServicer_to_server(Cluster(registry, relay, page), server)
@@ -427,7 +429,8 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         if options.is_standalone:
             registry.removals["Pod"] = mark_and_remove
             registry.admission.disabled_gates = frozenset(FEATURE_GATES) - options.enabled_gates
-        registry.store, registry.client_ca = etcd, options.tls.ca if options.tls else None
+        registry.store = etcd
+        registry.client_ca = options.tls.ca if options.tls else None
         registry.auditor, registry.retention_s = options.auditor, max(options.retention.history_s, INTERVAL_S)
         registry.auditor.fairness = Fairness(feed, options.seats) if options.seats else None
         background = [

@@ -130,7 +130,9 @@ class Client(Objects, Subresources, Insight):
             self._service.close()
         self._previous_connection = self._connection
         self._connection = HttpConnection(login, blocking=self._service is not None)
-        self._service, self.server, self.is_http = None, login.server, True
+        self._service = None
+        self.server = login.server
+        self.is_http = True
 
     def checked(self, check: Callable[[], None]) -> Self:
         """A copy of the client that runs ``check`` before each call. ``check`` can raise to prevent the call."""

@@ -109,9 +109,11 @@ def target_in(path: Path, config: Mapping[str, Any], context: str | None = None,
         cluster = {**cluster, "server": url}
     if not cluster.get("server"):
         raise ConfigError(f"{path}: the cluster has no server")
-    server, grpc = str(cluster["server"]), mark_of(cluster).get("grpc")
+    server = str(cluster["server"])
+    grpc = mark_of(cluster).get("grpc")
     namespace = str(selected.get("namespace") or "default")
-    has_certificate, has_ca = _has_pem(user, "client-certificate"), _has_pem(cluster, "certificate-authority")
+    has_certificate = _has_pem(user, "client-certificate")
+    has_ca = _has_pem(cluster, "certificate-authority")
     if server.startswith("https://") and not (has_certificate and has_ca):
         grpc = None  # the gRPC client authenticates only with mutual TLS
     if not grpc and server.startswith(("http://", "https://")):
@@ -127,7 +129,8 @@ def _has_pem(entry: Mapping[str, Any], name: str) -> bool:
 
 
 def _act_as(path: Path, user: Mapping[str, Any]) -> ActAs:
-    groups, extra = user.get("as-groups") or [], user.get("as-user-extra") or {}
+    groups = user.get("as-groups") or []
+    extra = user.get("as-user-extra") or {}
     if not isinstance(extra, dict) or not all(isinstance(value, list) for value in (groups, *extra.values())):
         raise ConfigError(f"{path}: as-groups must be a list, and as-user-extra a map of lists")
     pairs = tuple((str(key), str(value)) for key, values in extra.items() for value in values)

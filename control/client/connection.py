@@ -20,7 +20,8 @@ class Connection:
 
     def __init__(self, servers: str | Sequence[str], tls: TLS | None, more: Path | None = None) -> None:
         addresses = [servers] if isinstance(servers, str) else servers
-        self._tls, self._more = tls, more
+        self._tls = tls
+        self._more = more
         self._channels: dict[str, Any] = {}
         self._stubs: list[Callable[[], Any]] = []
         self._failover = Failover(self._stubs, asyncio.sleep, self._reload_servers)

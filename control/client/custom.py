@@ -18,7 +18,8 @@ class CustomInformers:
 
     def __init__(self, client: Client, resources: Iterable[str], on_change: Callable[[], None]) -> None:
         """``on_change`` is called after any object or CRD has changed."""
-        self._client, self._on_change = client, on_change
+        self._client = client
+        self._on_change = on_change
         self._resources = tuple(resources)
         self._informers: dict[str, Informer[Any] | None] = {}
         self._messages: dict[str, type[Any]] = {}
@@ -49,7 +50,8 @@ class CustomInformers:
         definitions.add_handler(lambda old, new: changed.set())
         start_task(tasks, definitions.run(), name="definition")
         await definitions.synced()
-        watched, task = None, None
+        watched = None
+        task = None
         while True:
             changed.clear()
             definition = definitions.get(resource)
@@ -74,5 +76,6 @@ class CustomInformers:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(informer.run(), name="informer")
             await informer.synced()  # until then, the objects of the previous version stay visible
-            self._informers[resource], self._messages[resource] = informer, message
+            self._informers[resource] = informer
+            self._messages[resource] = message
             self._on_change()

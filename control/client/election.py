@@ -27,7 +27,9 @@ from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
 log = logging.getLogger(__name__)
 
-LEASE_S, RENEW_DEADLINE_S, RETRY_S = 15, 10.0, 2.0
+LEASE_S = 15
+RENEW_DEADLINE_S = 10.0
+RETRY_S = 2.0
 RENEW_AT = 0.5
 """The fraction of the deadline after which a leader renews its lease. Renewals dominate the load of an idle cluster."""
 QUICK = 0.05
@@ -67,8 +69,13 @@ class LeaderElector:
     ) -> None:
         if not retry_s < renew_deadline_s < lease_s:
             raise ValueError("leader election needs retry_s < renew_deadline_s < lease_s")
-        self._client, self._name, self.identity, self._namespace = client, name, identity, namespace
-        self._lease_s, self._renew_deadline_s, self._retry_s = lease_s, renew_deadline_s, retry_s
+        self._client = client
+        self._name = name
+        self.identity = identity
+        self._namespace = namespace
+        self._lease_s = lease_s
+        self._renew_deadline_s = renew_deadline_s
+        self._retry_s = retry_s
         self._observed: tuple[str, str] | None = None
         self._observed_at = 0.0
         self._renewed_at = float("-inf")
@@ -142,7 +149,8 @@ class LeaderElector:
     async def _renew_until_lost(self) -> None:
         """Renew the lease until another candidate holds it, or renewal has failed for ``renew_deadline_s``."""
         loop = asyncio.get_running_loop()
-        renewed_at, pause_s = loop.time(), self._renew_deadline_s * RENEW_AT
+        renewed_at = loop.time()
+        pause_s = self._renew_deadline_s * RENEW_AT
         with contextlib.suppress(TimeoutError):
             while True:
                 async with asyncio.timeout_at(renewed_at + self._renew_deadline_s):  # a late response does not count
@@ -151,7 +159,8 @@ class LeaderElector:
                     renewed = await self._attempt()
                 if renewed:
                     # The slower the server responds, the earlier the next renewal must start.
-                    elapsed_s, renewed_at = loop.time() - tried_at, tried_at
+                    elapsed_s = loop.time() - tried_at
+                    renewed_at = tried_at
                     period_s = self._renew_deadline_s * RENEW_AT
                     if elapsed_s < period_s * QUICK:  # the store can then write all leases to its disk together
                         pause_s = until_tick(period_s, tried_at) - elapsed_s
@@ -217,11 +226,13 @@ class LeaderElector:
         """A copy of the lease with this candidate as its holder, renewed now."""
         claimed: Lease = meta.copy_of(lease)
         claimed.metadata.name, claimed.metadata.namespace = self._name, self._namespace
-        spec, now = claimed.spec, times.now_micro()
+        spec = claimed.spec
+        now = times.now_micro()
         if taken_over:
             spec.acquireTime.CopyFrom(now)
             spec.leaseTransitions += 1 if lease.spec.holderIdentity else 0
-        spec.holderIdentity, spec.leaseDurationSeconds = self.identity, self._lease_s
+        spec.holderIdentity = self.identity
+        spec.leaseDurationSeconds = self._lease_s
         spec.renewTime.CopyFrom(now)
         return claimed
 

@@ -27,7 +27,8 @@ log = logging.getLogger(__name__)
 
 QUEUE_MAX = 2000
 CACHE_MAX = 4096
-NORMAL, WARNING = "Normal", "Warning"
+NORMAL = "Normal"
+WARNING = "Warning"
 MESSAGE_MAX = 11 << 10
 """Leaves room for the 10 KiB of a probe's output."""
 
@@ -63,7 +64,9 @@ class EventRecorder:
     """Records events of one component; ``run`` sends them. ``host`` is the node that the component runs on, if any."""
 
     def __init__(self, client: Client, component: str, host: str = "") -> None:
-        self._client, self._component, self._host = client, component, host
+        self._client = client
+        self._component = component
+        self._host = host
         self._queue: deque[_QueuedEvent] = deque()
         self._wake = asyncio.Event()
         self._sent: OrderedDict[Identity, _StoredEvent] = OrderedDict()

@@ -49,7 +49,9 @@ class Failover:
         pause: Callable[[float], Any] | None,
         on_check: Callable[[], None] | None = None,
     ) -> None:
-        self._stubs, self._pause, self._reload_servers = stubs, pause, on_check
+        self._stubs = stubs
+        self._pause = pause
+        self._reload_servers = on_check
         self._current = 0
 
     def __getattr__(self, name: str) -> Any:
@@ -85,7 +87,8 @@ class BlockingFailover(Failover):
 
     def __init__(self, servers: Sequence[str], methods: Mapping[str, Method], tls: TLS | None) -> None:
         super().__init__([partial(self._service, server) for server in servers], None)
-        self._methods, self._tls = methods, tls
+        self._methods = methods
+        self._tls = tls
         self._services: dict[str, Service] = {}
 
     def _service(self, server: str) -> Service:
@@ -103,13 +106,15 @@ class Attempt:
     """The state of one call that is tried on successive servers."""
 
     def __init__(self, servers: Failover, timeout_s: float | None) -> None:
-        self._servers, self._timeout_s = servers, timeout_s
+        self._servers = servers
+        self._timeout_s = timeout_s
         self._started_at = time.monotonic()
         self.restart()
 
     def restart(self) -> None:
         """Reset the failure count, because a server has responded."""
-        self._failures, self._failed_at = 0, 0.0
+        self._failures = 0
+        self._failed_at = 0.0
 
     @property
     def left_s(self) -> float | None:
@@ -152,7 +157,8 @@ class Stream:
     """A call with a stream of responses, over which the caller iterates once."""
 
     def __init__(self, servers: Failover, request: Any, options: dict[str, Any]) -> None:
-        self._servers, self._request = servers, request
+        self._servers = servers
+        self._request = request
         self._timeout_s = options.pop("timeout", None)
         self._options = options
         self._call: Any = None
@@ -168,7 +174,8 @@ class Log(Stream):
 
     async def __aiter__(self) -> AsyncGenerator[Any, None]:
         """The chunks. Raises what a call raises."""
-        attempt, request = Attempt(self._servers, self._timeout_s), LogRequest()
+        attempt = Attempt(self._servers, self._timeout_s)
+        request = LogRequest()
         request.CopyFrom(self._request)
         is_repeatable = True
         while True:
@@ -178,7 +185,8 @@ class Log(Stream):
                     attempt.restart()
                     is_repeatable = request.follow and not request.limit_bytes and chunk.last_time_ns > 0
                     if is_repeatable:
-                        request.since_time_ns, request.since_seconds = chunk.last_time_ns + 1, 0
+                        request.since_time_ns = chunk.last_time_ns + 1
+                        request.since_seconds = 0
                         request.ClearField("tail_lines")
                     yield chunk
                 return
@@ -193,7 +201,9 @@ class Duplex:
     """
 
     def __init__(self, servers: Failover, name: str, options: dict[str, Any]) -> None:
-        self._servers, self._name, self._options = servers, name, options
+        self._servers = servers
+        self._name = name
+        self._options = options
         self._call: Any = None
 
     async def write(self, message: "Message") -> None:
@@ -236,7 +246,8 @@ class Watch(Stream):
 
     async def __aiter__(self) -> AsyncGenerator[pb.WatchEvent, None]:
         """The events, each once. Raises what a call raises."""
-        request, original = pb.WatchRequest(), self._request
+        request = pb.WatchRequest()
+        original = self._request
         request.CopyFrom(original)
         # Initial events are not ordered by version, so the watch can resume only from the bookmark that follows them.
         can_resume = original.resource_version not in ("", "0") and not original.send_initial_events
@@ -258,7 +269,8 @@ class Watch(Stream):
                     if can_resume:
                         is_same = event.resource_version == request.resource_version and event.type != BOOKMARK
                         delivered = delivered + 1 if is_same else 0
-                        request.resource_version, request.send_initial_events = event.resource_version, False
+                        request.resource_version = event.resource_version
+                        request.send_initial_events = False
                     if _was_requested(event, original):
                         yield event
                 return

@@ -97,7 +97,9 @@ class Informer(Generic[T]):
 
     async def run(self) -> None:
         """List and watch until canceled, and retry after server errors. An exception in a handler propagates."""
-        loop, backoff_s, short_watches = asyncio.get_running_loop(), BACKOFF_S, 0
+        loop = asyncio.get_running_loop()
+        backoff_s = BACKOFF_S
+        short_watches = 0
         while True:
             started_at = loop.time()
             try:
@@ -108,7 +110,8 @@ class Informer(Generic[T]):
                 self.resource_version = ""
             except errors.ApiError as err:
                 if loop.time() - started_at > BACKOFF_S_MAX:  # it worked for a while: this is a new failure
-                    backoff_s, self._logged_failure = BACKOFF_S, ""
+                    backoff_s = BACKOFF_S
+                    self._logged_failure = ""
                 self._log(err, backoff_s)
                 await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))
                 backoff_s = min(backoff_s * 2, BACKOFF_S_MAX)

@@ -24,7 +24,8 @@ class Store(Generic[T]):
         """Keep an index: ``function(obj)`` gives the values under which an object is found. Idempotent."""
         if self._functions.get(name) is function:
             return
-        self._functions[name], self._indexes[name] = function, {}
+        self._functions[name] = function
+        self._indexes[name] = {}
         for key, obj in self._objects.items():
             self._index(name, key, obj)
 

@@ -92,7 +92,8 @@ class Steps(Generic[R]):
         self.held_s = 0.0
 
     def __await__(self) -> Generator[Any, Any, R]:
-        resume, value = self._work.send, None
+        resume = self._work.send
+        value = None
         try:
             while True:
                 started_at = time.perf_counter()
@@ -107,6 +108,7 @@ class Steps(Generic[R]):
                 try:
                     resume, value = self._work.send, (yield awaited)
                 except BaseException as err:  # the coroutine must get every exception, cancellation too
-                    resume, value = self._work.throw, err
+                    resume = self._work.throw
+                    value = err
         finally:
             self._work.close()

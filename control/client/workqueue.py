@@ -23,7 +23,8 @@ class WorkQueue:
     ``q.forget(key)``. Unbounded, but never longer than the number of distinct keys."""
 
     def __init__(self, base_delay_s: float = BASE_DELAY_S, max_delay_s: float = MAX_DELAY_S) -> None:
-        self._base_delay_s, self._max_delay_s = base_delay_s, max_delay_s
+        self._base_delay_s = base_delay_s
+        self._max_delay_s = max_delay_s
         self._queue: deque[str] = deque()
         self._dirty: set[str] = set()
         self._processing: set[str] = set()
@@ -31,7 +32,8 @@ class WorkQueue:
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._available = asyncio.Event()
         self._pace = KeyRateLimiter()
-        self.adds, self.retries = 0, 0
+        self.adds = 0
+        self.retries = 0
         """How many keys were queued, and how many of them after a failure."""
 
     def __len__(self) -> int:

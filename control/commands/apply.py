@@ -79,7 +79,8 @@ def create_patch(manifest: Manifest, live: ApiObject, overwrite: bool = True) ->
     """The patch that applies the manifest to ``live``, and its type. Raises BadRequest. Pure."""
     from knarr.control.api.patching.threeway import three_way_patch
 
-    kind, obj = by_message(live), manifest.obj
+    kind = by_message(live)
+    obj = manifest.obj
     desired = configuration_of(obj, manifest.known_fields())
     desired["metadata"]["annotations"][LAST_APPLIED] = applied_text(configuration_of(obj, manifest.document))
     is_strategic = not kind.custom and kind.kind != "CustomResourceDefinition"  # schemas have keys such as $ref

@@ -111,7 +111,8 @@ class Controller(ABC):
     workers = WORKERS
 
     def __init__(self, env: Environment) -> None:
-        self.env, self.client = env, env.client
+        self.env = env
+        self.client = env.client
         self.recorder = env.recorder.named(f"{self.name}-controller")
         self.queue = WorkQueue()
         env.queues.add(self.queue)

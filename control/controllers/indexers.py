@@ -74,7 +74,8 @@ class SelectorIndex(Generic[T]):
     """
 
     def __init__(self, informer: Informer[T], selector_of: Callable[[T], Selector]) -> None:
-        self._informer, self._selector_of = informer, selector_of
+        self._informer = informer
+        self._selector_of = selector_of
         self._index = f"selector-{id(self)}"
         self._key_sets: set[tuple[str, ...]] = set()
         informer.add_index(self._index, self._index_keys)

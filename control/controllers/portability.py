@@ -30,8 +30,10 @@ class PortabilityController(Controller):
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self.pods, self.nodes = env.informer(core.Pod), env.informer(core.Node)
-        self.claims, self.namespaces = env.informer(core.PersistentVolumeClaim), env.informer(core.Namespace)
+        self.pods = env.informer(core.Pod)
+        self.nodes = env.informer(core.Node)
+        self.claims = env.informer(core.PersistentVolumeClaim)
+        self.namespaces = env.informer(core.Namespace)
         self.classes = env.informer(StorageClass)
         self._preassigned: set[str] = set()  # the keys of new pods that have bypassed the scheduler
         self.pods.add_index("used claims", _claim_keys)
@@ -56,7 +58,8 @@ class PortabilityController(Controller):
 
     async def sync(self, key: str) -> None:
         """Record the events of pod ``key``."""
-        pod, is_preassigned = self.pods.get(key), key in self._preassigned
+        pod = self.pods.get(key)
+        is_preassigned = key in self._preassigned
         self._preassigned.discard(key)
         if pod is None or not pod.spec.nodeName or not is_active(pod):
             return
@@ -88,7 +91,8 @@ class PortabilityController(Controller):
                 yield Leniency.SHARED_VOLUME, subject
 
     def _check_policies(self, pod: core.Pod) -> Findings:
-        egress, ingress = self._policies(pod, "Egress"), self._policies(pod, "Ingress")
+        egress = self._policies(pod, "Egress")
+        ingress = self._policies(pod, "Ingress")
         system = self.namespaces.get("kube-system")
         if egress and portability.uses_cluster_dns(pod) and not portability.allows_dns(egress, system):
             yield Leniency.DNS_POLICY, f"network policy {egress[0].metadata.name}"

@@ -138,7 +138,8 @@ def _is_default(value: str, default: str) -> bool:
 
 
 def _admission_plugins(args: argparse.Namespace) -> frozenset[str]:
-    enable, disable = set(args.enable_admission_plugins), set(args.disable_admission_plugins)
+    enable = set(args.enable_admission_plugins)
+    disable = set(args.disable_admission_plugins)
     if args.admission_control and (enable or disable):
         _refuse("--admission-control cannot be combined with --enable-admission-plugins or --disable-admission-plugins")
     if both := enable & disable:
@@ -153,7 +154,8 @@ def _admission_plugins(args: argparse.Namespace) -> frozenset[str]:
 
 def select_gates(settings: Iterable[str], switchable: Collection[str]) -> tuple[frozenset[str], list[str]]:
     """The ``switchable`` gates that ``--feature-gates`` turns on, and warnings about the others. Exits if invalid."""
-    states, warnings = {}, []
+    states = {}
+    warnings = []
     for setting in settings:
         name, _, value = map(str.strip, setting.rpartition(":")[2].partition("="))
         if value.lower() not in (*BOOLEANS["true"], *BOOLEANS["false"]):
@@ -174,7 +176,8 @@ def select_controllers(text: str, known: Iterable[str]) -> set[str]:
     suffix ``-controller``, or omit their hyphens as its older names do.
     """
     by_key = {_key(name): name for name in known}
-    selected, excluded = set[str](), set[str]()
+    selected = set[str]()
+    excluded = set[str]()
     for item in _items(text):
         if item == "*":
             selected.update(by_key.values())

@@ -41,7 +41,8 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
     except ValueError as err:
         raise SystemExit(f"error: {err}") from err
     with tempfile.TemporaryDirectory(prefix="knarr-envtest-") as private:  # the socket has no authentication
-        address, ready = f"unix://{private}/api", asyncio.Event()
+        address = f"unix://{private}/api"
+        ready = asyncio.Event()
         options = replace(options, controllers=selected, insecure_listen=address)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_run_controllers(address, selected & SELECTABLE.keys(), ready), name="controllers")

@@ -64,11 +64,13 @@ class HollowReporter(NodeReporter):
         self, services: Services, identity: Identity, machine: Machine, known: Informer[core.Node], pacing: ReportPacing
     ) -> None:
         super().__init__(services.client, services.runtime, identity, machine)
-        self._known, self._turns = known, pacing
+        self._known = known
+        self._turns = pacing
 
     async def run(self) -> None:
         """Report until canceled."""
-        clock, reported_at = asyncio.get_running_loop().time, -STATUS_EVERY_S
+        clock = asyncio.get_running_loop().time
+        reported_at = -STATUS_EVERY_S
         while True:
             wait_s = self._turns.every_s * random.uniform(0.8, 1.0)  # jitter, so that nodes do not report in lockstep
             try:
@@ -80,7 +82,9 @@ class HollowReporter(NodeReporter):
                     await self._renew()
             except errors.ApiError as err:
                 log.info("cannot report node", extra={"node": self.identity.name, "cause": err.message})
-                self.node, reported_at, wait_s = None, -STATUS_EVERY_S, RETRY_S
+                self.node = None
+                reported_at = -STATUS_EVERY_S
+                wait_s = RETRY_S
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await self._changed.wait()
@@ -102,7 +106,10 @@ class HollowNode:
     """The pods of one node, each with its worker. ``start`` runs a task as long as the process."""
 
     def __init__(self, services: Services, runtime: HollowRuntime, reporter: HollowReporter, start: Start) -> None:
-        self._services, self._runtime, self.reporter, self._start = services, runtime, reporter, start
+        self._services = services
+        self._runtime = runtime
+        self.reporter = reporter
+        self._start = start
         self._offer = node_allocatable(reporter.identity, reporter.machine)
         self._workers: dict[str, PodWorker] = {}
 

@@ -31,9 +31,11 @@ from knarr.control.kubelet.shared_state import PodState
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
-NAME, VERSION = "hollow", "1"
+NAME = "hollow"
+VERSION = "1"
 FOREVER = re.compile(r"\b(while|until|infinity)\b")
-SLEEP, EXIT = re.compile(r"\bsleep (\d+(?:\.\d+)?)"), re.compile(r"\bexit (\d+)")
+SLEEP = re.compile(r"\bsleep (\d+(?:\.\d+)?)")
+EXIT = re.compile(r"\bexit (\d+)")
 
 
 class HollowRuntime:
@@ -115,11 +117,13 @@ class HollowExecutor(Executor):
     def __init__(self, subject: PodState, runtime: HollowRuntime, changed: Callable[[], None]) -> None:
         super().__init__(subject)
         self.volumes = HollowVolumes(subject)
-        self._hollow, self._changed = runtime, changed
+        self._hollow = runtime
+        self._changed = changed
 
     async def execute(self, action: Action) -> None:
         """Execute ``action``. Raises ApiError."""
-        uid, hollow = self.subject.uid, self._hollow
+        uid = self.subject.uid
+        hollow = self._hollow
         match action:
             case RunSandbox():
                 hollow.remove(uid)
@@ -145,7 +149,8 @@ class HollowExecutor(Executor):
                 pass  # every image is present
 
     def _begin(self, action: StartContainer) -> None:
-        spec, now = self._spec(action.name), time.time()
+        spec = self._spec(action.name)
+        now = time.time()
         container = Container(
             id=self._hollow.new_id(),
             name=spec.name,
@@ -200,7 +205,8 @@ def simulated_exit(pod: core.Pod, spec: core.Container) -> tuple[float, int] | N
     text = " ".join((*spec.command, *spec.args))
     if FOREVER.search(text) or is_sidecar(spec):
         return None
-    sleeps, exits = SLEEP.findall(text), EXIT.findall(text)
+    sleeps = SLEEP.findall(text)
+    exits = EXIT.findall(text)
     completes = (spec.restartPolicy or pod.spec.restartPolicy) in ("Never", "OnFailure") or any(
         spec.name == init.name for init in pod.spec.initContainers
     )

@@ -59,7 +59,8 @@ def _explain_webhook(owner: ApiObject, name: str, refusal: str, cluster: Cluster
     for kind in WEBHOOKS:
         for configuration in cluster.list(f"{kind.lower()}s"):
             if hook := next((webhook for webhook in configuration.Webhooks if webhook.name == name), None):
-                ref, service = object_arg(configuration), hook.clientConfig.service
+                ref = object_arg(configuration)
+                service = hook.clientConfig.service
                 steps = [(f"ctl get {ref} -o yaml", "show its rules and its address")]
                 if refusal:
                     steps.insert(

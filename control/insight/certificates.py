@@ -15,12 +15,14 @@ def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], cl
     """Check that each host has a certificate in one of ``secrets``, and that all are valid now."""
     from cryptography import x509
 
-    usable, names = [secret for secret in secrets if not certificate_problem(secret)], list[str]()
+    usable = [secret for secret in secrets if not certificate_problem(secret)]
+    names = list[str]()
     if not usable:
         return
     checks.checked.append("certificate")
     for secret in usable:
-        certificate, name = x509.load_pem_x509_certificate(secret.data["tls.crt"]), secret.metadata.name
+        certificate = x509.load_pem_x509_certificate(secret.data["tls.crt"])
+        name = secret.metadata.name
         steps = [store_certificate(secret.metadata.namespace, name, replace=True)]
         start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
         if end.timestamp() < cluster.now:

@@ -91,7 +91,9 @@ def _diff_lists(path: str, old: Sequence[Mapping[str, Any]], new: Sequence[Mappi
     """Compare items with the same name."""
     before, after = ({_name(item): item for item in items} for items in (old, new))
     for name in [*before, *(name for name in after if name not in before)]:
-        old_item, new_item, item_path = before.get(name), after.get(name), f"{path}[{name}]"
+        old_item = before.get(name)
+        new_item = after.get(name)
+        item_path = f"{path}[{name}]"
         if old_item is not None and new_item is not None and "status" in new_item and "type" in new_item:
             if (
                 old_item.get("status") != new_item["status"]

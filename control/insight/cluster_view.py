@@ -79,7 +79,10 @@ class ClusterView:
     """
 
     def __init__(self, read: Read, now: float, kinds: Kinds = KNOWN, allows: Allows = lambda *_: False) -> None:
-        self._read, self.now, self._kinds, self.allows = read, now, kinds, allows
+        self._read = read
+        self.now = now
+        self._kinds = kinds
+        self.allows = allows
         self.questions: dict[NodeQuery, None] = {}
         self.responses: dict[NodeQuery, Any] = {}
         self.denied: set[str] = set()

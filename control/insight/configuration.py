@@ -144,7 +144,8 @@ def check_optional(checks: Checklist, pod: core.Pod, spec: core.Container, clust
 
 def check_current(checks: Checklist, pod: core.Pod, name: str, cluster: ClusterView) -> None:
     """Check that a running container has the current build of its image, and the current configuration."""
-    facts, spec = cluster.container(pod, name), remedies.container_named(pod, name)
+    facts = cluster.container(pod, name)
+    spec = remedies.container_named(pod, name)
     if facts is None:
         checks.skip("image build and configuration", cluster.why_unknown("container"))
         return

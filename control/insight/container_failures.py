@@ -52,12 +52,15 @@ def describe_exit(last: core.ContainerStateTerminated) -> str:
 
 def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a container that has failed permanently, or that exits after each start."""
-    last, previous = last_termination(status), status.state.HasField("running")
+    last = last_termination(status)
+    previous = status.state.HasField("running")
     spec = remedies.container_named(pod, status.name)
     is_final = pod.status.phase == "Failed" or not should_restart(spec, pod.spec, last.exitCode)
     start = f"Pod {pod.metadata.name} {'has failed' if is_final else 'is crash-looping'}: "
     start += f"{'init ' if remedies.is_init(pod, status.name) else ''}container {status.name}"
-    lines, reasons, checks = logs.last_lines(pod, status.name, cluster, previous), [describe_exit(last)], Checklist()
+    lines = logs.last_lines(pod, status.name, cluster, previous)
+    reasons = [describe_exit(last)]
+    checks = Checklist()
     logs.check_log(checks, pod, status.name, cluster, previous)
     configuration.check_optional(checks, pod, spec, cluster)
     if not is_final:
@@ -75,14 +78,16 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
         steps.insert(0, remedies.change(pod, cluster, "set resources", arguments, "double the limit"))
     elif kind := probes.killing_probe(pod, status.name, last, cluster):
         cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
-        text, steps = sentence(f"{start} was killed, because {cause}"), [*fixes, *steps]
+        text = sentence(f"{start} was killed, because {cause}")
+        steps = [*fixes, *steps]
     elif hook is not None and abs(hook.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S:
         detail = error_line(hook.message.partition("failed: ")[2])
         text = sentence(f"{start} was killed, because its postStart hook failed: {detail}")
         steps.insert(0, remedies.manifest(pod, cluster, "check its lifecycle.postStart"))
     elif checks.issues:
         issue = checks.issues.pop(0)
-        text, steps = f"{start} exited with code {last.exitCode}, and {issue.text}.", [*issue.steps, *steps]
+        text = f"{start} exited with code {last.exitCode}, and {issue.text}."
+        steps = [*issue.steps, *steps]
     else:
         how = f"with code {last.exitCode}" if last.exitCode else "successfully, but is expected to keep running"
         text = f"{start} exited {how}." + (f" Last log line: {lines[-1].strip()}" if lines else "")

@@ -27,7 +27,8 @@ TERMINATION_REASONS = (
 
 def why_deleted(last: ApiObject, versions: Sequence[pb.Version], cluster: ClusterView) -> pb.WhyResponse:
     """Explain who deleted an object and why. ``last`` is its last state, ``versions`` its history, newest first."""
-    name, deletion = f"{kind_name(last)} {last.metadata.name}", versions[0]
+    name = f"{kind_name(last)} {last.metadata.name}"
+    deletion = versions[0]
     request = next((version for version in versions if version.verb == "update deletion"), deletion)
     actor = next((text for user, text in SYSTEM_USERS.items() if request.user.startswith(user)), request.user)
     reasons = [because(f"It was deleted by {actor or 'an unknown user'}.")]

@@ -134,7 +134,8 @@ def _check_name(checks: Checklist, pod: core.Pod, host: str, cluster: ClusterVie
 
 def missing_service(obj: ApiObject, host: str, cluster: ClusterView) -> Finding | None:
     """The name to use instead of ``host``, if it is the name of a Service that does not exist. ``obj`` uses it."""
-    own, key = obj.metadata.namespace, service_key(host, obj.metadata.namespace)
+    own = obj.metadata.namespace
+    key = service_key(host, obj.metadata.namespace)
     if (
         key is None
         or cluster.visible("services", key[0]) is None
@@ -151,7 +152,8 @@ def missing_service(obj: ApiObject, host: str, cluster: ClusterView) -> Finding 
         return None  # such as example.com
     neighbors = sorted(service.metadata.name for service in services if service.metadata.namespace == namespace)
     similar = [*get_close_matches(name, neighbors, 1), *(other for other in neighbors if name in other.split("-"))]
-    text, steps = f"namespace {namespace} has no Service {name}", [("ctl get services -A", "list the Services")]
+    text = f"namespace {namespace} has no Service {name}"
+    steps = [("ctl get services -A", "list the Services")]
     if same_name or similar:
         other, where = (name, same_name[0]) if same_name else (similar[0], namespace)
         text += f", but namespace {where} has one" if same_name else f", but it has {other}"
@@ -199,7 +201,8 @@ def _loopback_service(pod: core.Pod, port: int, cluster: ClusterView) -> Finding
 
 def _check_service(pod: core.Pod, service: core.Service, number: int, cluster: ClusterView) -> Finding | None:
     """Why a pod cannot connect to a port of a Service, or to any port if ``number`` is 0."""
-    name, is_headless = f"Service {service.metadata.name}", service.spec.clusterIP == "None"
+    name = f"Service {service.metadata.name}"
+    is_headless = service.spec.clusterIP == "None"
     steps = [(f"ctl why {object_arg(service)}{namespace_flag(service)}", "check the Service")]
     only_port = service.spec.ports[0] if len(service.spec.ports) == 1 else None
     port = find_port(service, number) if number else only_port

@@ -30,7 +30,8 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
         return why_container_intercepted(container.name, program)
     if container.is_running and is_placeholder(container.image):
         return why_container_placeholder(container.name)
-    checks, lines = Checklist(checked=["state", "log"]), logs.tail(container.log)
+    checks = Checklist(checked=["state", "log"])
+    lines = logs.tail(container.log)
     _check_state(checks, container, others)
     if container.is_running:
         _check_running(checks, container)
@@ -60,7 +61,8 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
 
 def _check_state(checks: Checklist, container: Container, others: Sequence[Container]) -> None:
     """Add the container's failure with its first cause. Other causes, and all without a failure, are warnings."""
-    subject, lines = DockerSubject(container, others), logs.tail(container.log)
+    subject = DockerSubject(container, others)
+    lines = logs.tail(container.log)
     found = [Issue(*finding) for finding in databases.find(subject, logs.clean(container.log))]
     found += [*_dependencies(container, others), *_connections(container, others)]
     found += [Issue(*finding) for finding in causes.in_log(subject, logs.recent_lines(container.log))]
@@ -108,12 +110,11 @@ def _healthy(container: Container) -> str:
 
 def _failure(container: Container) -> tuple[str, list[Step]]:
     """How a container has failed, as the words after its name, and the steps; "" if it has not."""
-    state, host_config = container.state, container.details["HostConfig"]
-    code, restarts, steps = (
-        state["ExitCode"],
-        container.details["RestartCount"],
-        [container.step("logs", "show its logs")],
-    )
+    state = container.state
+    host_config = container.details["HostConfig"]
+    code = state["ExitCode"]
+    restarts = container.details["RestartCount"]
+    steps = [container.step("logs", "show its logs")]
     if state["Error"] and not container.is_running:
         cause, steps = _start_failure(container)
         return f"cannot start: {cause}", steps

@@ -107,7 +107,9 @@ class DockerSubject(Subject):
     """A container among the ``others`` of its engine."""
 
     def __init__(self, container: Container, others: Sequence[Container] = ()) -> None:
-        self._container, self._others, self.spec = container, others, _to_spec(container)
+        self._container = container
+        self._others = others
+        self.spec = _to_spec(container)
 
     @property
     def name(self) -> str:
@@ -174,8 +176,10 @@ class DockerSubject(Subject):
 
 def _to_spec(container: Container) -> core.Container:
     """As in a pod, ``env`` has only the variables that do not come from the image."""
-    details, inherited = container.details, container.image_config.get("Env") or ()
-    config, host = details["Config"], details["HostConfig"]
+    details = container.details
+    inherited = container.image_config.get("Env") or ()
+    config = details["Config"]
+    host = details["HostConfig"]
     return core.Container(
         name=container.name,
         image=config["Image"],

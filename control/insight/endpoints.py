@@ -58,7 +58,8 @@ def _filter_selected(service: core.Service, pods: Iterable[core.Pod]) -> list[co
 
 def describe_near_match(service: core.Service, pod: core.Pod) -> str:
     """The labels that the pod lacks, for a service that selects some of its labels or similar ones."""
-    selector, labels = service.spec.selector, pod.metadata.labels
+    selector = service.spec.selector
+    labels = pod.metadata.labels
     differing = [key for key in selector if labels.get(key) != selector[key]]
     is_similar = any(get_close_matches(selector[key], [labels[key]], 1, 0.6) for key in differing if key in labels)
     if not selector or (len(differing) == len(selector) and not is_similar):

@@ -43,7 +43,8 @@ class Status:
     """The conditions of an object, of one of its listeners, or of a route for one of its parents."""
 
     def __init__(self, obj: ApiObject, entry: Json) -> None:
-        self.entry, self._generation = entry, obj.metadata.generation
+        self.entry = entry
+        self._generation = obj.metadata.generation
         known = (item for item in _entries(entry, "conditions") if item.get("status") in ("True", "False"))
         self._conditions = {str(condition.get("type")): condition for condition in known}
 
@@ -245,7 +246,8 @@ def describe_requests(route: ApiObject, rule: Rule, backend: Backend | None = No
 
 
 def _describe_match(host: str, match: Json) -> str:
-    method, path = match.get("method", ""), match.get("path", {}).get("value", "/")
+    method = match.get("method", "")
+    path = match.get("path", {}).get("value", "/")
     if isinstance(method, dict):  # of a GRPCRoute
         path = f"/{method.get('service', '*')}/{method.get('method', '*')}"
         method = ""

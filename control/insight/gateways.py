@@ -59,7 +59,9 @@ def edit_step(obj: ApiObject, purpose: str) -> Step:
 
 def grant_step(obj: ApiObject, target: Reference, cluster: ClusterView) -> Step:
     """The step that creates a ReferenceGrant for a reference of ``obj``."""
-    kind, namespace, grants = kind_name(obj), obj.metadata.namespace, cluster.custom_kind(names.GRANTS)
+    kind = kind_name(obj)
+    namespace = obj.metadata.namespace
+    grants = cluster.custom_kind(names.GRANTS)
     manifest = {
         "apiVersion": grants.api_version if grants else f"{names.GROUP}/v1beta1",
         "kind": "ReferenceGrant",
@@ -119,7 +121,8 @@ def controller_of(gateway: ApiObject, cluster: ClusterView) -> str:
 
 def why_gateway(gateway: ApiObject, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a Gateway: its class, listeners, certificates and addresses."""
-    reasons, listeners = [], listeners_of(gateway)
+    reasons = []
+    listeners = listeners_of(gateway)
     if controller := controller_of(gateway, cluster):
         text = f"GatewayClass {spec_of(gateway)['gatewayClassName']} belongs to the controller {controller}."
         reasons.append(because(text, about=class_of(gateway, cluster)))
@@ -128,7 +131,8 @@ def why_gateway(gateway: ApiObject, cluster: ClusterView) -> pb.WhyResponse:
             routes = listener.status.entry.get("attachedRoutes")
             attached = f", with {count(routes, 'route')}" if isinstance(routes, int) else ""
             reasons.append(because(f"Listener {listener} is programmed{attached}."))
-    issues, service = list(gateway_issues(gateway, listeners, cluster)), service_of(gateway, cluster)
+    issues = list(gateway_issues(gateway, listeners, cluster))
+    service = service_of(gateway, cluster)
     if service is not None and not addresses_of(gateway) and cluster.visible("events", gateway.metadata.namespace):
         for event in [event for event in cluster.events(service) if event.type == "Warning"][-2:]:
             text = (
@@ -179,7 +183,8 @@ def gateway_issues(gateway: ApiObject, listeners: Sequence[Listener], cluster: C
 
 
 def _check_class(gateway: ApiObject, status: Status, cluster: ClusterView) -> Issue | None:
-    name, gateway_class = spec_of(gateway).get("gatewayClassName", ""), class_of(gateway, cluster)
+    name = spec_of(gateway).get("gatewayClassName", "")
+    gateway_class = class_of(gateway, cluster)
     if gateway_class is not None:
         is_working = status.is_true("Programmed") and not status.outdated
         if not is_working and class_issues(gateway_class):
@@ -200,7 +205,8 @@ def _check_class(gateway: ApiObject, status: Status, cluster: ClusterView) -> Is
 def _serving_issues(
     gateway: ApiObject, status: Status, listeners: Sequence[Listener], cluster: ClusterView
 ) -> Iterator[Issue]:
-    is_programmed, service = status.is_true("Programmed"), service_of(gateway, cluster)
+    is_programmed = status.is_true("Programmed")
+    service = service_of(gateway, cluster)
     # While the Gateway is not programmed, its listeners only repeat that.
     types = ("Conflicted", "Accepted", "ResolvedRefs", *(["Programmed"] if is_programmed else []))
     failures = [(listener, failure) for listener in listeners if (failure := listener.status.failure(*types))]

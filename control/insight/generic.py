@@ -58,7 +58,8 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
             return progress.report(claim, f"is waiting for {object_arg(users[0])} to be scheduled")
         return build_response(claim, f"{name} is waiting for {object_arg(users[0])} to be scheduled.", cause=users[0])
     steps = [("ctl get storageclasses", "list the storage classes; the default class provisions volumes automatically")]
-    class_name, cause = claim.spec.storageClassName, sentence(actions.message)
+    class_name = claim.spec.storageClassName
+    cause = sentence(actions.message)
     if actions.reason == "ProvisioningFailed" and storage_class is None:
         cause = f"its storage class {class_name} does not exist." if cluster.lacks("storageclasses", class_name) else ""
     return build_response(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), mismatches[:5], steps)
@@ -140,7 +141,8 @@ def why_namespace(namespace: core.Namespace, cluster: ClusterView, kinds: Iterab
     name = f"Namespace {namespace.metadata.name}"
     if not meta.is_deleting(namespace):
         return build_response(namespace, f"{name} is active.", is_problem=False)
-    reasons, steps = [], {}
+    reasons = []
+    steps = {}
     for plural in kinds:
         remaining = list(cluster.list(plural, namespace.metadata.name))
         if not remaining or plural.startswith("events"):

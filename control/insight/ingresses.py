@@ -41,7 +41,8 @@ PATHS_MAX = 20
 def why_ingress(ingress: Ingress, cluster: ClusterView) -> pb.WhyResponse:
     """Explain whether requests reach the pods behind an Ingress."""
     classes = {ingress_class.metadata.name: ingress_class for ingress_class in cluster.list("ingressclasses")}
-    checks, class_name = Checklist(), class_of(ingress)
+    checks = Checklist()
+    class_name = class_of(ingress)
     if "ingressclasses" in cluster.hidden:
         checks.skip("class, listener and route precedence", "you may not list IngressClasses")
     elif class_name not in classes and not is_served(ingress, classes):
@@ -207,7 +208,8 @@ def _check_reference(
             ingress, f"{pointer}/name", f"{ingress.metadata.namespace}/{backend.name}", by_name
         )
         return f"service {backend.name}, which does not exist", steps
-    ports, port = service.spec.ports, backend.port.name or backend.port.number
+    ports = service.spec.ports
+    port = backend.port.name or backend.port.number
     if (number := services.intended_port(service, port)) is None:
         return None
     available = join_names(

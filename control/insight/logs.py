@@ -72,7 +72,8 @@ def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: Cluster
     findings = [_missing_role(pod, log, cluster), *configuration.missing_sub_paths(pod, spec, cluster)]
     checks.issues += [Issue(*finding) for finding in findings if finding]
     dependencies.check(checks, pod, container, log, cluster)
-    subject, recent = PodSubject(pod, container, cluster), recent_lines(log)
+    subject = PodSubject(pod, container, cluster)
+    recent = recent_lines(log)
     findings = [*databases.find(subject, log), *causes.in_log(subject, recent)]
     findings += spec_mistakes.find(pod, spec, recent, cluster)
     # A container that has become ready may well have coped with these.
@@ -94,11 +95,15 @@ def _missing_role(pod: core.Pod, log: Sequence[str], cluster: ClusterView) -> Fi
         match = FORBIDDEN.search(line.replace("\\", ""))
         if match is None or match["account"] != account:
             continue
-        verb, resource, group, namespace = match["verb"], match["resource"], match["group"], match["namespace"] or ""
+        verb = match["verb"]
+        resource = match["resource"]
+        group = match["group"]
+        namespace = match["namespace"] or ""
         if cluster.allows(f"system:serviceaccount:{account}", verb, group, resource, namespace):
             continue
         plural, slash, part = resource.partition("/")
-        qualified, role = f"{plural}{'.' if group else ''}{group}{slash}{part}", f"{name}-{verb}-{plural}"
+        qualified = f"{plural}{'.' if group else ''}{group}{slash}{part}"
+        role = f"{name}-{verb}-{plural}"
         kind, flag = ("role", f" -n {namespace}") if namespace else ("clusterrole", "")
         command = f"ctl create {kind} {role}{flag} --verb={verb} --resource={qualified}"
         command += f" && ctl create {kind}binding {role}{flag} --{kind}={role} --serviceaccount={account}"

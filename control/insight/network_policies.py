@@ -22,7 +22,8 @@ CLIENTS_MAX = 100
 
 def _isolation(cluster: ClusterView, namespace: str) -> Isolation | None:
     """The effect of the policies on the pods that the caller may list; None if it depends on hidden objects."""
-    policies, namespaces = cluster.nearby("networkpolicies", namespace), cluster.visible("namespaces")
+    policies = cluster.nearby("networkpolicies", namespace)
+    namespaces = cluster.visible("namespaces")
     peers = [peer for policy in policies for rule in policy.spec.ingress for peer in getattr(rule, "from")]
     peers += [peer for policy in policies for rule in policy.spec.egress for peer in rule.to]
     if cluster.visible("networkpolicies", namespace) is None:
@@ -94,7 +95,8 @@ def denial(client: core.Pod, target: core.Pod, protocol: str, port: int, cluster
 def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod], cluster: ClusterView) -> None:
     """Check which pods may connect to a Service. ``backends`` are some of its ready pods."""
     namespace = service.metadata.namespace
-    isolation, backends = cluster.cached(_isolation, namespace), [pod for pod in backends if _has_own_address(pod)]
+    isolation = cluster.cached(_isolation, namespace)
+    backends = [pod for pod in backends if _has_own_address(pod)]
     if isolation is None:
         checks.skip("network policies", "you may not list them, or the pods and namespaces that they select")
         return
@@ -112,7 +114,9 @@ def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod]
         if _has_own_address(pod) and not selector <= dict(pod.metadata.labels).items()
     ]
     for port in service.spec.ports:
-        denied, protocol, number = clients, port.protocol or "TCP", target_port(port, backends[0]) or 0
+        denied = clients
+        protocol = port.protocol or "TCP"
+        number = target_port(port, backends[0]) or 0
         for backend in backends:
             denied = _explain_denial(denied, backend, protocol, target_port(port, backend) or 0, isolation)
         client = next((pod for pod in denied[:CLIENTS_MAX] if _refers_to(pod, service, port.port, cluster)), None)

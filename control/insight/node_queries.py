@@ -65,7 +65,9 @@ async def run_query(question: NodeQuery, cluster: ClusterView, kubelets: Kubelet
         return None
     if question.topic == "probe":
         request = node_pb2.ProbeRequest(namespace=question.namespace, pod=question.name, port=question.port)
-        request.protocol, request.host, request.path = question.protocol, question.host, question.path
+        request.protocol = question.protocol
+        request.host = question.host
+        request.path = question.path
         return await kubelets.call(node, "Probe", request)
     target = stream_pb2.ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
     if question.topic == "container":

@@ -23,7 +23,9 @@ class PodSubject(Subject):
     """The container ``name`` of a pod. Changes target the workload that owns the pod."""
 
     def __init__(self, pod: core.Pod, name: str, cluster: ClusterView) -> None:
-        self.pod, self.spec, self.cluster = pod, remedies.container_named(pod, name), cluster
+        self.pod = pod
+        self.spec = remedies.container_named(pod, name)
+        self.cluster = cluster
 
     @property
     def name(self) -> str:
@@ -36,7 +38,8 @@ class PodSubject(Subject):
         return list(self._sources())
 
     def _sources(self) -> dict[Mount, core.VolumeSource]:
-        volumes, sources = {volume.name: volume.volumeSource for volume in self.pod.spec.volumes}, {}
+        volumes = {volume.name: volume.volumeSource for volume in self.pod.spec.volumes}
+        sources = {}
         for mount in self.spec.volumeMounts:
             source = volumes.get(mount.name, core.VolumeSource())
             is_read_only = mount.readOnly or any(map(source.HasField, READ_ONLY_SOURCES))
@@ -61,7 +64,8 @@ class PodSubject(Subject):
         return DEFAULT_SHM_BYTES
 
     def volume_sharing(self) -> Finding | None:
-        pod, owner = self.pod, remedies.top_owner(self.pod, self.cluster)
+        pod = self.pod
+        owner = remedies.top_owner(self.pod, self.cluster)
         for other in self.cluster.visible("pods", pod.metadata.namespace) or ():
             shared = sorted(set(claims.used_by(pod)) & set(claims.used_by(other)))
             if shared and other.metadata.name != pod.metadata.name and other.status.phase == "Running":

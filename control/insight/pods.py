@@ -163,14 +163,13 @@ def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
         (status.name for status in pod.status.initContainerStatuses if status.state.HasField("running")), ""
     ):
         text = f"{_name(pod)} is starting: its init container {name} is running, and the others are waiting for it."
-        checks, steps = Checklist(), [remedies.logs(pod, name, "show its logs")]
+        checks = Checklist()
+        steps = [remedies.logs(pod, name, "show its logs")]
         logs.check_log(checks, pod, name, cluster)
         dependencies.check_awaited(checks, pod, name, cluster)
         for issue in checks.issues[:1]:
-            text, steps = (
-                f"{_name(pod)} is waiting for its init container {name}, and {issue.text}.",
-                [*issue.steps, *steps],
-            )
+            text = f"{_name(pod)} is waiting for its init container {name}, and {issue.text}."
+            steps = [*issue.steps, *steps]
         spec = remedies.container_named(pod, name)
         if not checks.issues and not spec.restartPolicy:
             steps.append(
@@ -192,10 +191,13 @@ def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
 
 
 def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
-    checks, steps, lines = Checklist(checked=["readiness", "restarts"]), list[Step](), list[str]()
+    checks = Checklist(checked=["readiness", "restarts"])
+    steps = list[Step]()
+    lines = list[str]()
     for status in pod.status.containerStatuses:
         if status.state.HasField("running"):
-            known, log = len(checks.issues), logs.last_lines(pod, status.name, cluster)
+            known = len(checks.issues)
+            log = logs.last_lines(pod, status.name, cluster)
             _check_container(checks, pod, status, cluster)
             if len(checks.issues) > known:
                 steps.append(remedies.logs(pod, status.name, "show the container's logs"))
@@ -261,7 +263,8 @@ def _as_clause(text: str) -> str:
 
 def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> None:
     """Check a running container. The text of each issue follows "is running, but"."""
-    name, spec = status.name, remedies.container_named(pod, status.name)
+    name = status.name
+    spec = remedies.container_named(pod, status.name)
     configuration.check_current(checks, pod, name, cluster)
     configuration.check_optional(checks, pod, spec, cluster)
     logs.check_log(checks, pod, name, cluster)
@@ -302,7 +305,8 @@ def _explain_finished(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
 
 
 def _explain_eviction(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
-    start, message = f"{_name(pod)} was evicted:", pod.status.message
+    start = f"{_name(pod)} was evicted:"
+    message = pod.status.message
     if match := re.search(r'EmptyDir volume "(.+)" exceeds the limit "(\d+(?:[KMGT]i|[kMGT])?)"', message):
         double = resources.text_of("memory", 2 * resources.amount("memory", match[2]))
         volume = {"name": match[1], "emptyDir": {"sizeLimit": double}}

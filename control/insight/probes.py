@@ -144,7 +144,9 @@ def _wrong_target(probe: _FailingProbe) -> Finding | None:
 
 
 def _closed_port(probe: _FailingProbe) -> Finding | None:
-    pod, port, cluster = probe.pod, probe.port, probe.cluster
+    pod = probe.pod
+    port = probe.port
+    cluster = probe.cluster
     problem = port_problem(pod, port, "TCP", cluster) if port else ""
     if not problem and not (port and REFUSED.search(probe.detail)):
         return None
@@ -180,7 +182,8 @@ def _rejected(probe: _FailingProbe) -> Finding | None:
     match = re.search(r"statuscode: (400|401|403|404)\b", probe.detail) if probe.mechanism == "httpGet" else None
     if match is None:
         return None
-    start, path = f"requests {probe.action.path}, and the program responds with", {"httpGet": {"path": "PATH"}}
+    start = f"requests {probe.action.path}, and the program responds with"
+    path = {"httpGet": {"path": "PATH"}}
     if match[1] == "404":
         return f"{start} 404 Not Found", [probe.patch(dict(path), "probe a path that exists")]
     if match[1] == "400":

@@ -90,7 +90,8 @@ def check_declared(
     if not suggested and result.protocol != expected:
         return  # any program may use such a port
     checks.checked.append("protocol")
-    target, steps = f"port {number} of pod {pod.metadata.name}", [remedies.logs(pod, "", "show the container's logs")]
+    target = f"port {number} of pod {pod.metadata.name}"
+    steps = [remedies.logs(pod, "", "show the container's logs")]
     if (failure := _mismatch(result, expected)) and declared:
         steps = [set_app_protocol(service, port, result.protocol)] if result.protocol else steps
         checks.issues.append(Issue(f"declares {NAMES[expected]} for {target}, which {failure}", steps))
@@ -145,8 +146,10 @@ def check_request(
     checks: Checklist, request: Request, port: core.ServicePort, pod: core.Pod, cluster: ClusterView
 ) -> None:
     """Send a pod the request that the HTTP proxy would send it."""
-    expected, number = request.protocol or ("h2c" if port.appProtocol == H2C else "http"), target_port(port, pod) or 0
-    host, name = request.host.replace("**", "*").replace("*", "www"), f"pod {pod.metadata.name}"
+    expected = request.protocol or ("h2c" if port.appProtocol == H2C else "http")
+    number = target_port(port, pod) or 0
+    host = request.host.replace("**", "*").replace("*", "www")
+    name = f"pod {pod.metadata.name}"
     result = cluster.probe(pod, number, expected, host, request.path or "/")
     if result is None:
         checks.skip("a request to the pod", cluster.why_unknown("probe"))
@@ -169,7 +172,8 @@ def check_request(
     else:
         root = cluster.probe(pod, number, expected, host, "/") if result.status == HTTPStatus.NOT_FOUND else None
         if root is not None and 0 < root.status < HTTPStatus.BAD_REQUEST:
-            text, steps = f"{text}, and to GET / with {_status(root.status)}", [request.strip_path, *steps]
+            text = f"{text}, and to GET / with {_status(root.status)}"
+            steps = [request.strip_path, *steps]
         checks.warnings.append(Issue(f"{name} {text}", steps, log=_log(pod, number, cluster)))
         check_mounts(checks, PodSubject(pod, _container_at(pod, number), cluster))
 

@@ -33,8 +33,10 @@ def top_owner(obj: ApiObject, cluster: ClusterView) -> Any:
 
 def change(obj: ApiObject, cluster: ClusterView, verb: str, arguments: str, purpose: str) -> Step:
     """The step ``ctl VERB WORKLOAD ARGUMENTS`` for a pod or a workload, with any extra commands that its kind needs."""
-    top, flag = top_owner(obj, cluster), namespace_flag(obj)
-    kind, command = kind_name(top), f"ctl {verb} {object_arg(top)}{flag} {arguments}"
+    top = top_owner(obj, cluster)
+    flag = namespace_flag(obj)
+    kind = kind_name(top)
+    command = f"ctl {verb} {object_arg(top)}{flag} {arguments}"
     if (owner := meta.controller_of(top)) is not None:
         ref = quote(f"{owner.kind.lower()}/{owner.name}")
         return f"ctl edit {ref}{flag}", f"{purpose}; this owner would revert a change to {object_arg(top)}"
@@ -50,7 +52,8 @@ def change(obj: ApiObject, cluster: ClusterView, verb: str, arguments: str, purp
 
 def patch(obj: ApiObject, cluster: ClusterView, spec: dict[str, Any], purpose: str) -> Step:
     """The step that merges ``spec`` into the spec of a pod, or into the template that it comes from."""
-    kind, data = kind_name(top_owner(obj, cluster)), dict[str, Any](spec=spec)
+    kind = kind_name(top_owner(obj, cluster))
+    data = dict[str, Any](spec=spec)
     for field in {"Pod": (), "CronJob": ("template", "jobTemplate")}.get(kind, ("template",)):
         data = {"spec": {field: data}}
     return change(obj, cluster, "patch", as_patch(data), purpose)
@@ -70,7 +73,8 @@ def set_field(obj: ApiObject, path: str, value: object, purpose: str) -> Step:
 
 def restart(pod: core.Pod, cluster: ClusterView, purpose: str) -> Step:
     """The step that replaces a pod with a new one."""
-    top, flag = top_owner(pod, cluster), namespace_flag(pod)
+    top = top_owner(pod, cluster)
+    flag = namespace_flag(pod)
     if kind_name(top) in ("Deployment", "StatefulSet", "DaemonSet"):
         return f"ctl rollout restart {object_arg(top)}{flag}", purpose
     if meta.controller_of(pod) is not None:

@@ -51,7 +51,8 @@ Check = Issue | pb.Reason
 
 def why_route(route: ApiObject, cluster: ClusterView) -> pb.WhyResponse:
     """Explain whether a route is served, and where it sends requests."""
-    parents, checks = parents_of(route), Checklist(checked=["status conditions"])
+    parents = parents_of(route)
+    checks = Checklist(checked=["status conditions"])
     _add(checks, (check for parent in parents for check in _check_parent(route, parent, cluster)))
     if not parents:
         steps = [(f"ctl get {names.GATEWAYS} -A", "list the Gateways"), edit_step(route, "name one in spec.parentRefs")]
@@ -121,16 +122,17 @@ def add_routes(response: pb.WhyResponse, gateway: ApiObject, cluster: ClusterVie
 
 
 def _check_parent(route: ApiObject, parent: Parent, cluster: ClusterView) -> Iterator[Check]:
-    name, status, gateway = name_from(route, parent.target), parent.status, gateway_of(parent, cluster)
+    name = name_from(route, parent.target)
+    status = parent.status
+    gateway = gateway_of(parent, cluster)
     if is_missing(parent, cluster):
         yield Issue(f"refers to {name}, which does not exist", _suggest_gateways(route, parent, cluster))
         return
-    listeners, controller = [], str(status.entry.get("controllerName", ""))
+    listeners = []
+    controller = str(status.entry.get("controllerName", ""))
     if gateway is not None:
-        listeners, controller = (
-            candidate_listeners(route, parent, gateway),
-            controller_of(gateway, cluster) or controller,
-        )
+        listeners = candidate_listeners(route, parent, gateway)
+        controller = controller_of(gateway, cluster) or controller
     is_accepted = status.is_true("Accepted") and not status.outdated
     if gateway is not None and any(gateway_issues(gateway, listeners, cluster)):
         yield Issue(f"is not {'fully ' if is_accepted else ''}served by {name}", cause=gateway)
@@ -153,7 +155,8 @@ def _check_parent(route: ApiObject, parent: Parent, cluster: ClusterView) -> Ite
 
 
 def _suggest_gateways(route: ApiObject, parent: Parent, cluster: ClusterView) -> list[Step]:
-    target, steps = parent.target, []
+    target = parent.target
+    steps = []
     for gateway in cluster.visible(names.GATEWAYS) or ():
         if gateway.metadata.name == target.name:
             namespace = gateway.metadata.namespace
@@ -166,7 +169,8 @@ def _suggest_gateways(route: ApiObject, parent: Parent, cluster: ClusterView) ->
 
 
 def _suggest_acceptance(route: ApiObject, parent: Parent, gateway: ApiObject | None) -> list[Step]:
-    reason, steps = parent.status.reason("Accepted"), [edit_step(route, "correct its spec")]
+    reason = parent.status.reason("Accepted")
+    steps = [edit_step(route, "correct its spec")]
     if gateway is None:
         return steps
     if reason == "NotAllowedByListeners":
@@ -209,7 +213,9 @@ def _check_backend(
     checks: Checklist, route: ApiObject, rule: Rule, backend: Backend, is_resolved: bool, cluster: ClusterView
 ) -> Iterator[Check]:
     """``is_resolved``: no condition reports an invalid reference."""
-    target, name, requests = backend.target, name_from(route, backend.target), describe_requests(route, rule, backend)
+    target = backend.target
+    name = name_from(route, backend.target)
+    requests = describe_requests(route, rule, backend)
     if target.full_kind != "Service":
         yield because(f"{requests}: {name} was not checked, because it is not a Service.")
     elif cluster.visible("services", target.namespace) is None:
@@ -242,7 +248,8 @@ def _is_owned(route: ApiObject) -> bool:
 
 def _request(route: ApiObject, rule: Rule, label: str, service: core.Service, port: ServicePort) -> protocols.Request:
     """The request for the first match of a rule. Filters and other conditions make its path or its effect unknown."""
-    match, host = rule.matches[0], next(iter(spec_of(route).get("hostnames", ())), "")
+    match = rule.matches[0]
+    host = next(iter(spec_of(route).get("hostnames", ())), "")
     is_known = (
         not rule.has_filters and set(match) <= {"path"} and match.get("path", {}).get("type") != "RegularExpression"
     )

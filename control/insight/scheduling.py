@@ -86,7 +86,8 @@ class Placement:
         self.decision: Decision = decide(self.pod, self.record, nodes, feasible_max=len(nodes) or 1)
 
     def _nodes(self) -> Iterable[NodeInfo]:
-        cache, own = Cache(), meta.key(self.pod)
+        cache = Cache()
+        own = meta.key(self.pod)
         for node in self.cluster.list("nodes"):
             cache.set_node(node)
         for other in self.cluster.list("pods"):
@@ -105,7 +106,8 @@ class Placement:
         neighbors = inter_pod_constraints(
             self.pod, list(self.infos.values()), lambda key: self.cluster.get("pods", key), labels_of
         )
-        storage, names = NO_STORAGE, claims.used_by(self.pod)
+        storage = NO_STORAGE
+        names = claims.used_by(self.pod)
         if names:
             volumes = {volume.metadata.name: volume for volume in self.cluster.list("persistentvolumes")}
             storage = storage_of(
@@ -192,8 +194,10 @@ class Placement:
         name = reason.removeprefix("Insufficient ")
         if name == reason:
             return f"already has {count(len(info.pods), 'pod')}, which is its limit."
-        allocatable, used = info.allocatable.get(name, 0), info.requested.get(name, 0)
-        requested, free = amount(name, self.record.requests[name]), amount(name, max(allocatable - used, 0))
+        allocatable = info.allocatable.get(name, 0)
+        used = info.requested.get(name, 0)
+        requested = amount(name, self.record.requests[name])
+        free = amount(name, max(allocatable - used, 0))
         return (
             f"has insufficient {name}: the pod requests {requested}, and {free} of {amount(name, allocatable)} is free."
         )
@@ -209,9 +213,11 @@ class Placement:
 
         verdict = max(self.decision.verdicts, key=similarity)
         info = self.infos[verdict.node]
-        filter_, reasons = verdict.refused_by, verdict.reasons
+        filter_ = verdict.refused_by
+        reasons = verdict.reasons
         if mismatch := node_affinity(self.pod, self.record, info):  # no node matches the pod's selector and affinity
-            filter_, reasons = "NodeAffinity", tuple(mismatch)
+            filter_ = "NodeAffinity"
+            reasons = tuple(mismatch)
         has_condition_taint = filter_ == "TaintToleration" and _taint(reasons[0]).startswith(CONDITION_TAINT_PREFIX)
         if filter_ == "NodeReady" or has_condition_taint:
             return "", [], self.cluster.get("nodes", info.name)
@@ -244,7 +250,8 @@ class Placement:
         return None
 
     def _steps(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
-        pod, cluster = self.pod, self.cluster
+        pod = self.pod
+        cluster = self.cluster
         missing = [f"{key}={value}" for key, value in pod.spec.nodeSelector.items() if info.labels.get(key) != value]
         if filter_ == "NodeUnschedulable":
             yield f"ctl uncordon {info.name}", "make the node schedulable"
@@ -315,7 +322,8 @@ class Placement:
             text = f"All {count(len(fitting), 'node')} that fit had the same score"
             text += ", and it had the fewest pods." if self.decision.node == node else "."
             return [because(text), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
-        best, reasons = fitting[0], []
+        best = fitting[0]
+        reasons = []
         for verdict in fitting[:5]:
             points = [
                 f"{points} of 100 for {SCORE_DESCRIPTIONS.get(name, name)}"

@@ -47,7 +47,8 @@ def check_service(checks: Checklist, service: core.Service, pods: Sequence[core.
     images = {
         re.sub(r"(:[\w.-]+)?(@.*)?$", "", pod.spec.containers[0].image, count=1): name for name, pod in samples.items()
     }
-    start, steps = f"Service {service.metadata.name} selects pods", [_show_labels(service)]
+    start = f"Service {service.metadata.name} selects pods"
+    steps = [_show_labels(service)]
     if len(images) > 1:
         owners = join_names([f"{name} ({image})" for image, name in images.items()])
         checks.warnings.append(Issue(f"{start} with different images: {owners}", steps))
@@ -91,7 +92,8 @@ def _show_labels(obj: ApiObject) -> Step:
 
 def why_policy(policy: networking.NetworkPolicy, cluster: ClusterView) -> pb.WhyResponse:
     """Explain which pods a network policy applies to, and which of its rules match nothing."""
-    checks, selector = Checklist(), from_message(policy.spec.podSelector)
+    checks = Checklist()
+    selector = from_message(policy.spec.podSelector)
     candidates = cluster.visible("pods", policy.metadata.namespace)
     pods = [pod for pod in candidates or () if selector.matches(pod.metadata.labels)]
     if candidates is None:
@@ -118,7 +120,8 @@ def why_policy(policy: networking.NetworkPolicy, cluster: ClusterView) -> pb.Why
 
 def why_budget(budget: PodDisruptionBudget, cluster: ClusterView) -> pb.WhyResponse:
     """Explain whether a PodDisruptionBudget lets a node be drained."""
-    checks, status = Checklist(checked=["selector", "allowed disruptions"]), budget.status
+    checks = Checklist(checked=["selector", "allowed disruptions"])
+    status = budget.status
     if not status.expectedPods:
         checks.warnings.append(Issue("its selector matches no pod", [_show_labels(budget)]))
     elif not status.disruptionsAllowed:

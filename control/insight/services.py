@@ -61,7 +61,8 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
         return _explain_alias(service, cluster)
     if not service.spec.selector:
         return _explain_no_selector(service, cluster)
-    pods, ready = selected_pods(service, cluster), ready_pods(service, cluster)
+    pods = selected_pods(service, cluster)
+    ready = ready_pods(service, cluster)
     if not ready and (waiting := _explain_wait(service, pods, cluster)):
         return waiting
     if not pods:
@@ -160,9 +161,12 @@ def _check_target_port(
     checks: Checklist, service: core.Service, port: core.ServicePort, pods: Sequence[core.Pod], cluster: ClusterView
 ) -> core.Pod | None:
     """Check that the pods listen on the target of a port. Returns a pod that has accepted a connection."""
-    protocol, reachable, failures = port.protocol or "TCP", None, list[tuple[core.Pod, str]]()
+    protocol = port.protocol or "TCP"
+    reachable = None
+    failures = list[tuple[core.Pod, str]]()
     for pod in pods:
-        number, name = target_port(port, pod), pod.metadata.name
+        number = target_port(port, pod)
+        name = pod.metadata.name
         if number is None:
             failures.append((pod, f"pod {name} has no port named {port.targetPort.strVal}"))
         elif protocol == "SCTP" or pod.spec.hostNetwork:
@@ -201,10 +205,8 @@ def _check_target_port(
 def _target_port_steps(
     service: core.Service, port: core.ServicePort, pod: core.Pod, is_total: bool, cluster: ClusterView
 ) -> list[Step]:
-    used, pointer = (
-        [target_port(item, pod) for item in service.spec.ports],
-        f"/spec/ports/{[*service.spec.ports].index(port)}",
-    )
+    used = [target_port(item, pod) for item in service.spec.ports]
+    pointer = f"/spec/ports/{[*service.spec.ports].index(port)}"
     others = [other for other in open_ports(pod, port.protocol or "TCP", cluster) if other not in used][:2]
     steps = [
         set_field(service, f"{pointer}/targetPort", other, "target the port that the pod listens on")
@@ -236,7 +238,8 @@ def _check_load_balancer(checks: Checklist, service: core.Service, cluster: Clus
 
 
 def _explain_alias(service: core.Service, cluster: ClusterView) -> pb.WhyResponse:
-    checks, target = Checklist(), service.spec.externalName
+    checks = Checklist()
+    target = service.spec.externalName
     text = f"is a DNS alias for {target}"
     if ".svc." in target and (finding := missing_service(service, target.rstrip("."), cluster)):
         checks.issues.append(Issue(f"{text}: {finding[0]}", finding[1]))
@@ -247,7 +250,8 @@ def _explain_alias(service: core.Service, cluster: ClusterView) -> pb.WhyRespons
 
 def recent_connections(service: core.Service, cluster: ClusterView) -> Iterator[pb.Reason]:
     """The clients that have connected to a service recently, and those that the proxies have refused."""
-    callers, events = cluster.callers(service), cluster.events(service)
+    callers = cluster.callers(service)
+    events = cluster.events(service)
     refusals = [e for e in events if e.reason == REFUSED and cluster.now - e.lastTimestamp.seconds < REFUSALS_S]
     if not callers and not refusals:
         yield from [because("No connections were seen in the last two minutes.")] if callers is not None else ()
@@ -281,7 +285,9 @@ def recent_connections(service: core.Service, cluster: ClusterView) -> Iterator[
 
 
 def _explain_no_pods(service: core.Service, cluster: ClusterView) -> pb.WhyResponse:
-    name, flag, selector = f"Service {service.metadata.name}", namespace_flag(service), dict(service.spec.selector)
+    name = f"Service {service.metadata.name}"
+    flag = namespace_flag(service)
+    selector = dict(service.spec.selector)
     if "pods" in cluster.hidden:
         return build_response(service, f"{name} selects pods, which you may not list.", is_problem=False)
     if (owner := progress.owner_behind(service, cluster)) is not None:
@@ -336,7 +342,8 @@ def _explain_no_selector(service: core.Service, cluster: ClusterView) -> pb.WhyR
         if endpoint_slice.metadata.labels.get("kubernetes.io/service-name") == service.metadata.name:
             addresses += [address for endpoint in endpoint_slice.endpoints for address in endpoint.addresses]
             port_names |= {port.name for port in endpoint_slice.ports}
-    addresses, is_headless = [*dict.fromkeys(addresses)], service.spec.clusterIP == "None"
+    addresses = [*dict.fromkeys(addresses)]
+    is_headless = service.spec.clusterIP == "None"
     for port in service.spec.ports:
         if addresses and not is_headless and port.name not in port_names:
             text = f"{name} has no endpoints for its port {port.port}: ports are matched by name, and it is named "

@@ -33,7 +33,8 @@ def covers(first: Match, second: Match) -> bool | None:
         return False
     if any(item not in second.get(field, ()) for field in ("headers", "queryParams") for item in first.get(field, ())):
         return False
-    path, other = first["path"], second["path"]
+    path = first["path"]
+    other = second["path"]
     if path == other:
         return True
     if path["type"].startswith("RegularExpression"):
@@ -91,11 +92,11 @@ def _paths_by_hostname(cluster: ClusterView, namespace: str) -> dict[str, list[I
 
 def check_ingress(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> None:
     """Check that each path of an Ingress of knarr's classes gets some requests."""
-    namespace, key, results = ingress.metadata.namespace, meta.key(ingress), set[bool | None]()
-    groups, default = (
-        cluster.cached(_paths_by_hostname, namespace),
-        default_ingress(cluster.cached(visible_ingresses, namespace)),
-    )
+    namespace = ingress.metadata.namespace
+    key = meta.key(ingress)
+    results = set[bool | None]()
+    groups = cluster.cached(_paths_by_hostname, namespace)
+    default = default_ingress(cluster.cached(visible_ingresses, namespace))
     for paths in (groups.get(host, []) for host in dict.fromkeys(rule.host.lower() for rule in ingress.spec.rules)):
         if (
             paths
@@ -127,7 +128,8 @@ class _VisibleCluster:
     """The objects that the caller may list, as a ``references.Cluster``."""
 
     def __init__(self, cluster: ClusterView, namespace: str) -> None:
-        self._cluster, self._namespace = cluster, namespace
+        self._cluster = cluster
+        self._namespace = namespace
 
     def list(self, resource: str) -> Iterable[Any]:
         return self._cluster.nearby(resource, self._namespace)
@@ -148,7 +150,8 @@ def check_route(checks: Checklist, obj: ApiObject, resource: str, cluster: Clust
     if route is None or not any(parent.listeners for parent in route.parents):
         checks.skip(CHECK, "it is not attached to a Gateway of knarr that you may list")
         return
-    outcomes, results = dict[tuple[int, str, str], list[Issue | None]](), set[bool | None]()
+    outcomes = dict[tuple[int, str, str], list[Issue | None]]()
+    results = set[bool | None]()
     for parent in route.parents:
         for listener in parent.listeners:
             entries = ordered_matches(listener, routes)

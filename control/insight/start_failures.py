@@ -33,7 +33,8 @@ LIST_IMAGES_STEP = "ctl image ls", "list the images on this host"
 
 def why_stuck(pod: core.Pod, name: str, reason: str, message: str, cluster: ClusterView) -> pb.WhyResponse:
     """Explain why container ``name`` does not start, from the kubelet's ``reason`` and ``message``."""
-    start, report = f"Pod {pod.metadata.name} cannot start:", sentence(message or reason)
+    start = f"Pod {pod.metadata.name} cannot start:"
+    report = sentence(message or reason)
     if finding := _find_cause(PodSubject(pod, name, cluster), f"{reason}: {message[:2000]}"):
         return build_response(pod, f"{start} {finding[0]}.", [f"The kubelet reports: {report}"], finding[1])
     return build_response(pod, f"{start} {report}", steps=[remedies.describe(pod, "show its events and configuration")])
@@ -64,7 +65,8 @@ def _absent_image(stuck: PodSubject) -> Finding:
 
 
 def _denied_pull(stuck: PodSubject) -> Finding:
-    pod, image = stuck.pod, stuck.spec.image
+    pod = stuck.pod
+    image = stuck.spec.image
     names = [secret.name for secret in pod.spec.imagePullSecrets]
     missing = [name for name in names if stuck.cluster.lacks("secrets", f"{pod.metadata.namespace}/{name}")]
     if not names and not _registry(stuck):  # Docker Hub also requires authentication for names that do not exist
@@ -99,7 +101,8 @@ def _unknown_image(stuck: PodSubject) -> Finding:
 
 
 def _failed_pull(stuck: PodSubject) -> Finding:
-    image, node = stuck.spec.image, stuck.pod.spec.nodeName
+    image = stuck.spec.image
+    node = stuck.pod.spec.nodeName
     pull = f"ctl image pull {quote(image)}", "try to pull it manually"
     if _registry(stuck):
         return f"image {image} cannot be pulled from {_registry(stuck)}", [pull]
@@ -130,7 +133,8 @@ def _named_user(stuck: PodSubject) -> Finding:
 
 def _missing_config(stuck: PodSubject, word: str, name: str) -> Finding:
     kind, create = KINDS[word.lower()]
-    spec, flag = stuck.pod.spec, namespace_flag(stuck.pod)
+    spec = stuck.pod.spec
+    flag = namespace_flag(stuck.pod)
     if stuck.cluster.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}") is not None:
         return f"{kind} {name} did not exist at the kubelet's last attempt, but exists now", [_check_again(stuck)]
     sources = [
@@ -165,7 +169,8 @@ def _similar_config(stuck: PodSubject, kind: str, name: str) -> str:
 
 
 def _missing_key(stuck: PodSubject, key: str, word: str, name: str) -> Finding:
-    kind, obj = KINDS[word.lower()][0], stuck.cluster.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}")
+    kind = KINDS[word.lower()][0]
+    obj = stuck.cluster.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}")
     if obj is not None and key in obj.data:
         return f"{kind} {name} had no key {key} at the kubelet's last attempt, but has it now", [_check_again(stuck)]
     existing = f" (it has {join_names(sorted(obj.data))})" if obj is not None and obj.data else ""
@@ -211,7 +216,8 @@ def _denied_host_path(stuck: PodSubject, path: str) -> Finding:
 
 
 def _missing_volume_data(stuck: PodSubject, path: str) -> Finding:
-    node, used = stuck.pod.spec.nodeName, join_names(list(claims.used_by(stuck.pod)))
+    node = stuck.pod.spec.nodeName
+    used = join_names(list(claims.used_by(stuck.pod)))
     text = f"the data of its claim {used} is not on node {node}: {path} is missing"
     purpose = f"on {node}: restore your own copy of the data; cluster backups do not include volumes"
     copy = f"mkdir -p {quote(path)} && cp -a COPY/. {quote(path)}"

@@ -49,7 +49,8 @@ def _write_spans(version: pb.Version) -> Iterator[pb.Span]:
     """The request and the commit of one write."""
     if not version.time:
         return
-    end, named = seconds(version.time), f"{version.object.kind.lower()} {version.object.name}"
+    end = seconds(version.time)
+    named = f"{version.object.kind.lower()} {version.object.name}"
     author = version.user.removeprefix("system:").partition(":")[0]
     component = COMPONENTS.get(author, author)
     name = version.changes[0] if version.verb.startswith("update") and version.changes else f"{version.verb} {named}"

@@ -49,7 +49,8 @@ def tree(obj: Any, cluster: ClusterView, kinds: Iterable[str]) -> pb.Branch:
         return _gateway(obj, "", cluster)
     if gateway_kind(obj):
         return _branch(obj, "", cluster, [*_parents(obj, cluster), *_backends(obj, cluster)])
-    owned, by_uid = defaultdict[str, list[ApiObject]](list), dict[str, ApiObject]()
+    owned = defaultdict[str, list[ApiObject]](list)
+    by_uid = dict[str, ApiObject]()
     for plural in kinds:
         for item in cluster.list(plural, obj.metadata.namespace):
             by_uid[item.metadata.uid] = item
@@ -62,7 +63,8 @@ def tree(obj: Any, cluster: ClusterView, kinds: Iterable[str]) -> pb.Branch:
         if owner is None:
             break
         branch.relation = "owns"
-        branch, above = _branch(owner, "", cluster, [branch]), owner
+        branch = _branch(owner, "", cluster, [branch])
+        above = owner
     return branch
 
 
@@ -98,7 +100,8 @@ def _gateway(gateway: ApiObject, relation: str, cluster: ClusterView) -> pb.Bran
         for target in listener.certificates:
             branch = _reference_branch(gateway, target, "secrets", f"secures listener {listener.name} with", cluster)
             if target.key in (failure := listener.status.failure("ResolvedRefs")) and not branch.is_problem:
-                branch.state, branch.is_problem = failure, True
+                branch.state = failure
+                branch.is_problem = True
             children.append(branch)
     for route in routes.routes_of(gateway, cluster):
         parents = [parent for parent in gatewayapi.parents_of(route) if gatewayapi.is_parent(gateway, parent)]
@@ -139,7 +142,8 @@ def _reference_branch(
     branch = pb.Branch(object=ref, relation=relation, state="not checked")
     if REFERENCED.get(target.full_kind) == plural and cluster.visible(plural, target.namespace) is not None:
         if (obj := cluster.peek(plural, target.key.removeprefix("/"))) is None:
-            branch.state, branch.is_problem = "does not exist", True
+            branch.state = "does not exist"
+            branch.is_problem = True
         else:
             branch = _branch(obj, relation, cluster, _endpoint_branches(obj, cluster) if plural == "services" else ())
     return _with_namespace(branch, source.metadata.namespace)
@@ -167,7 +171,8 @@ def _gateway_api_state(obj: ApiObject, cluster: ClusterView) -> tuple[str, bool]
     if gateway_kind(obj) in names.ROUTES:
         return _route_state(gatewayapi.parents_of(obj))
     if gateway_kind(obj) == "GatewayClass":
-        issue, state = next(iter(gateways.class_issues(obj)), None), "accepted"
+        issue = next(iter(gateways.class_issues(obj)), None)
+        state = "accepted"
     else:
         listeners = gatewayapi.listeners_of(obj)
         issue = next(gateways.gateway_issues(obj, listeners, cluster), None)
@@ -205,7 +210,8 @@ def state_of(obj: Any, cluster: ClusterView) -> tuple[str, bool]:
     if gateway_kind(obj):
         return _gateway_api_state(obj, cluster)
     if kind in REPLICATED_KINDS:
-        ready_count, desired = count_ready(pods_of(obj, cluster)), desired_pods(obj)
+        ready_count = count_ready(pods_of(obj, cluster))
+        desired = desired_pods(obj)
         return f"{ready_count}/{desired} ready" if desired or ready_count else "no pods", ready_count < desired
     if kind == "Service":
         address = next(

@@ -63,18 +63,22 @@ def count_ready(pods: Iterable[core.Pod]) -> int:
 
 def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet."""
-    kind, pods = kind_name(owner), pods_of(owner, cluster)
+    kind = kind_name(owner)
+    pods = pods_of(owner, cluster)
     if progress.announced_wait(owner) and all(meta.pod_is_ready(pod) or meta.is_deleting(pod) for pod in pods):
         return progress.why_held(owner)
     if pods and all(map(has_placeholder, pods)):
         return why_placeholder(owner)
-    name, desired, ready_count = f"{kind} {owner.metadata.name}", desired_pods(owner), count_ready(pods)
+    name = f"{kind} {owner.metadata.name}"
+    desired = desired_pods(owner)
+    ready_count = count_ready(pods)
     if "pods" in cluster.hidden or (kind == "Deployment" and "replicasets" in cluster.hidden):
         ready_count = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
         text = f"{name} has {ready_count} of {count(desired, 'pod')} ready. You may not list them."
         return build_response(owner, text, is_problem=ready_count < desired)
     text = f"{name} has {ready_count} of {count(desired, 'pod')} ready."
-    reasons, steps = list(_rollout(owner, cluster)) if kind == "Deployment" else [], list[Step]()
+    reasons = list(_rollout(owner, cluster)) if kind == "Deployment" else []
+    steps = list[Step]()
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     if ready_count >= desired:  # pods that were evicted or rejected stay after they are replaced
         unready = [pod for pod in unready if not meta.pod_is_finished(pod)]
@@ -154,7 +158,8 @@ def _outdated_pods(owner: Any, pods: Iterable[core.Pod]) -> list[core.Pod]:
 
 
 def _check_update_strategy(checks: Checklist, owner: apps.StatefulSet, pods: Sequence[core.Pod]) -> None:
-    strategy, stale = owner.spec.updateStrategy, _outdated_pods(owner, pods)
+    strategy = owner.spec.updateStrategy
+    stale = _outdated_pods(owner, pods)
     if stale and (strategy.type == "OnDelete" or strategy.rollingUpdate.partition):
         cause = (
             "is OnDelete" if strategy.type == "OnDelete" else f"has the partition {strategy.rollingUpdate.partition}"
@@ -253,7 +258,8 @@ def _unready_reasons(pods: Sequence[core.Pod]) -> Iterator[pb.Reason]:
 
 def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a Job. Reading its logs is suggested only while it has pods."""
-    name, pods = f"Job {job.metadata.name}", cluster.of(job, "pods")
+    name = f"Job {job.metadata.name}"
+    pods = cluster.of(job, "pods")
     logs = [(f"ctl logs {object_arg(job)}{namespace_flag(job)}", "show the logs of its pods")] if pods else []
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and pod.status.phase != "Succeeded"]
     if meta.condition_is(job.status.conditions, "Complete"):
@@ -263,7 +269,8 @@ def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
         return build_response(job, sentence(f"{name} cannot create pods: {cause}"), [sentence(error)], steps)
     failure = meta.find_condition(job.status.conditions, "Failed")
     if failure is not None and failure.status == "True":
-        notes, show = [sentence(failure.message or failure.reason)], remedies.manifest(job, cluster, "show its limits")
+        notes = [sentence(failure.message or failure.reason)]
+        show = remedies.manifest(job, cluster, "show its limits")
         if failure.reason == "DeadlineExceeded":
             text = f"{name} has failed: it ran longer than its deadline of {job.spec.activeDeadlineSeconds} s."
             return build_response(job, text, notes, [show])
@@ -318,7 +325,9 @@ def _has_finished(job: batch.Job) -> bool:
 
 def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, cluster: ClusterView) -> pb.WhyResponse:
     """Explain why an autoscaler does or does not scale, from the result of its last decision."""
-    name, status, flag = f"Autoscaler {autoscaler.metadata.name}", autoscaler.status, namespace_flag(autoscaler)
+    name = f"Autoscaler {autoscaler.metadata.name}"
+    status = autoscaler.status
+    flag = namespace_flag(autoscaler)
     failed = [c for c in status.conditions if c.status == "False" and c.type in ("AbleToScale", "ScalingActive")]
     limited = meta.find_condition(status.conditions, "ScalingLimited")
     target = autoscaler.spec.scaleTargetRef

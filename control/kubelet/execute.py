@@ -67,7 +67,8 @@ class Executor:
     """Executes the actions of one pod."""
 
     def __init__(self, subject: PodState) -> None:
-        self.subject, self.services = subject, subject.services
+        self.subject = subject
+        self.services = subject.services
         self.volumes = PodVolumes(subject)
         self._prefetched: set[str] = set()
         self._hooked: set[str] = set()
@@ -102,7 +103,8 @@ class Executor:
 
     async def _features(self, pod: core.Pod) -> cri.RuntimeHandlerFeatures:
         """The features of the pod's runtime handler; none if the runtime does not report them."""
-        name, status = await self._handler(pod.spec.runtimeClassName), await self.services.runtime.status()
+        name = await self._handler(pod.spec.runtimeClassName)
+        status = await self.services.runtime.status()
         return next(
             (handler.features for handler in status.runtime_handlers if handler.name == name),
             cri.RuntimeHandlerFeatures(),
@@ -152,13 +154,15 @@ class Executor:
 
     async def _limit_new_pod(self, sandbox_id: str) -> None:
         """Set the pod-level limits before the first container starts. Its creation has created the pod's cgroup."""
-        pod, runtime = self._pod(), self.subject.runtime
+        pod = self._pod()
+        runtime = self.subject.runtime
         if has_pod_level(pod) and not (runtime is not None and runtime.has_started_containers):
             pod = with_actual_pod_resources(pod) if self.subject.is_resize_refused else pod
             await limit_pod(self.subject, pod, sandbox_id, qos.pod_limits_of(pod))
 
     def _link_log(self, action: StartContainer, container_id: str) -> None:
-        pod, node = self._pod(), self.services.node
+        pod = self._pod()
+        node = self.services.node
         log = Path(log_directory(pod, node), action.name, f"{action.attempt}.log")
         name = link_name(pod.metadata.name, pod.metadata.namespace, action.name, container_id)
         link_log(Path(node.log_root), name, str(log))
@@ -179,7 +183,8 @@ class Executor:
         self.services.runtime.forget([container_id])
 
     async def _create(self, pod: core.Pod, spec: core.Container, action: StartContainer) -> str:
-        image, node = await self._image(pod, spec), self.services.node_now()
+        image = await self._image(pod, spec)
+        node = self.services.node_now()
         runtime = self.subject.runtime
         # The volumes of the first container were set up a moment ago, with the sandbox.
         await self.volumes.mount(pod, spec, update=runtime is not None and bool(runtime.containers))
@@ -276,7 +281,9 @@ class Executor:
         """Run the preStop hook, wait for the containers that stop first, and stop the container, all within the grace
         period."""
         self.subject.event("Normal", "Killing", action.reason, action.name)
-        grace_s, spec, stopped = action.grace_s, self.subject.spec(action.name), self._stopped[action.id]
+        grace_s = action.grace_s
+        spec = self.subject.spec(action.name)
+        stopped = self._stopped[action.id]
         stopped.clear()
         try:
             if (
@@ -346,7 +353,8 @@ class Executor:
 
     async def _image_volumes(self, pod: core.Pod, spec: core.Container) -> dict[str, cri.ImageSpec]:
         """The images that the container mounts as volumes, by volume name. Pulls them like the container's own."""
-        mounted, images = {mount.name for mount in spec.volumeMounts}, {}
+        mounted = {mount.name for mount in spec.volumeMounts}
+        images = {}
         for volume in pod.spec.volumes:
             if volume.name in mounted and volume.volumeSource.HasField("image"):
                 source = volume.volumeSource.image
@@ -388,7 +396,8 @@ class Executor:
 
     async def _sources(self, pod: core.Pod, spec: core.Container) -> Sources:
         """Fetch the objects that the container's variables refer to."""
-        client, namespace = self.services.client, pod.metadata.namespace
+        client = self.services.client
+        namespace = pod.metadata.namespace
         map_names, secret_names = objects_of_variables([spec])
         maps = await fetch(client, core.ConfigMap, map_names, namespace)
         secrets = await fetch(client, core.Secret, secret_names, namespace)

@@ -44,7 +44,9 @@ class Kubelet:
         settings: Settings = DEFAULTS,
         components: Sequence[ComponentRecord] = (),
     ) -> None:
-        self.services, self.reporter, self.provisioner = services, reporter, provisioner
+        self.services = services
+        self.reporter = reporter
+        self.provisioner = provisioner
         self._settings = settings
         node = services.node.name
         self.pods: Informer[core.Pod] = Informer(services.client, core.Pod, field_selector=f"spec.nodeName={node}")
@@ -97,7 +99,8 @@ class Kubelet:
 
     def find(self, namespace: str, name: str) -> PodWorker | None:
         """The worker of a pod by name."""
-        pod, static = self.pods.get(f"{namespace}/{name}"), self.statics.find(f"{namespace}/{name}")
+        pod = self.pods.get(f"{namespace}/{name}")
+        static = self.statics.find(f"{namespace}/{name}")
         return self.workers.get(static or (pod.metadata.uid if pod is not None else ""))
 
     def _start_static(self, pod: core.Pod, client: Client) -> PodWorker:
@@ -137,7 +140,8 @@ class Kubelet:
 
     def _admit(self, pod: core.Pod) -> None:
         """Start a new pod, or reject it if the node cannot run it alongside the others."""
-        others, allocatable = self._others(pod), node_allocatable(self.reporter.identity, self.reporter.machine)
+        others = self._others(pod)
+        allocatable = node_allocatable(self.reporter.identity, self.reporter.machine)
         # A plugin without devices may be about to register again: its pods wait for it.
         allocatable |= {name: str(healthy) for name, (count, healthy) in self.reporter.devices().items() if count}
         worker = self._worker(pod.metadata.uid)

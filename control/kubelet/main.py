@@ -142,7 +142,8 @@ def _tunnel(args: argparse.Namespace) -> str:
 async def serve(args: argparse.Namespace) -> None:
     """Run the kubelet until canceled. The pods keep running afterwards."""
     os.umask(0o022)  # containers' users must be able to read their files; private files get a mode of their own
-    settings, rotated = _settings(args), _certificates_to_rotate(args)
+    settings = _settings(args)
+    rotated = _certificates_to_rotate(args)
     async with services(args, settings) as (shared, service_informer):
         identity = Identity(
             args.node_name, args.node_ip, int(args.listen.rpartition(":")[2]), labels=_labels(args.node_labels),

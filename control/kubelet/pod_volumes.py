@@ -42,7 +42,8 @@ class PodVolumes:
     """Sets up, updates and unmounts the volumes of one pod. Their paths are in ``subject.volume_paths``."""
 
     def __init__(self, subject: PodState) -> None:
-        self._subject, self._services = subject, subject.services
+        self._subject = subject
+        self._services = subject.services
         self._tokens = Tokens(subject.services)
         self._lock = asyncio.Lock()  # containers are prepared in parallel, and beside the updates
         self._is_due = asyncio.Event()
@@ -98,7 +99,8 @@ class PodVolumes:
 
     async def _update(self) -> None:
         async with self._lock:
-            pod, paths = self._subject.pod, self._subject.volume_paths
+            pod = self._subject.pod
+            paths = self._subject.volume_paths
             if pod is None or meta.is_deleting(pod) or is_terminal(pod) or self._is_closed:
                 return
             volumes = [volume for volume in used_volumes(pod, containers_of(pod.spec)) if _changes(pod, volume)]

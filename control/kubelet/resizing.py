@@ -18,7 +18,8 @@ log = logging.getLogger(__name__)
 
 async def resize_container(subject: PodState, action: ResizeContainer) -> None:
     """Change the limits of a running container. Raises RuntimeCallError, OSError."""
-    runtime, limits = subject.services.runtime, action.limits
+    runtime = subject.services.runtime
+    limits = action.limits
     if limits.memory_bytes:
         response = await runtime.call("ContainerStats", cri.ContainerStatsRequest(container_id=action.id))
         _check_usage(f'container "{action.name}"', limits, response.stats.memory.working_set_bytes.value)
@@ -52,7 +53,8 @@ async def limit_pod(subject: PodState, pod: core.Pod, sandbox_id: str, limits: L
 
 def sync_cpu_weight(subject: PodState) -> None:
     """Give the pod the CPU weight of its request, for as long as it is active."""
-    weights, pod = subject.services.cpu_weights, subject.pod
+    weights = subject.services.cpu_weights
+    pod = subject.pod
     if weights is None:
         return
     try:

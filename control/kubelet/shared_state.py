@@ -61,7 +61,8 @@ class PodState:
     """The state of one pod: ``pod`` from the API (None if it has no such pod), ``runtime`` as last observed."""
 
     def __init__(self, services: Services, uid: str) -> None:
-        self.services, self.uid = services, uid
+        self.services = services
+        self.uid = uid
         self.pod: core.Pod | None = None
         self.last_pod: core.Pod | None = None
         self.runtime: PodRuntime | None = None
@@ -119,7 +120,8 @@ class PodState:
         """Record an event about the pod or one of its containers."""
         if self.last_pod is None:
             return
-        init, added = self.last_pod.spec.initContainers, ephemeral_specs(self.last_pod)
+        init = self.last_pod.spec.initContainers
+        added = ephemeral_specs(self.last_pod)
         parts = {"initContainers": init, "ephemeralContainers": added}
         part = next((part for part in parts if any(spec.name == container for spec in parts[part])), "containers")
         path = f"spec.{part}{{{container}}}" if container else ""

@@ -108,7 +108,8 @@ def mirror_of(pod: core.Pod, node: core.Node) -> core.Pod:
     mirror.metadata.ClearField("uid")
     mirror.metadata.annotations[MIRROR] = pod.metadata.uid
     owner = mirror.metadata.ownerReferences.add(apiVersion="v1", kind="Node", controller=True)
-    owner.name, owner.uid = node.metadata.name, node.metadata.uid
+    owner.name = node.metadata.name
+    owner.uid = node.metadata.uid
     return mirror
 
 
@@ -125,7 +126,8 @@ class StaticClient:
     """The client of a static pod's worker: handles requests for that pod locally, and forwards all others."""
 
     def __init__(self, client: Client, mirror: Mirror) -> None:
-        self._client, self._mirror = client, mirror
+        self._client = client
+        self._mirror = mirror
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._client, name)
@@ -153,7 +155,10 @@ class StaticPods:
     """The static pods of a node. ``source`` is a directory or a file; None if there are no static pods."""
 
     def __init__(self, client: Client, source: Path | None, node: str, start: Start) -> None:
-        self._client, self._source, self._node, self._start = client, source, node, start
+        self._client = client
+        self._source = source
+        self._node = node
+        self._start = start
         self._mirrors: dict[str, Mirror] = {}
         self._seen: dict[Path, tuple[int, int, int]] = {}
         self._pods: dict[Path, core.Pod] = {}

@@ -77,7 +77,8 @@ class PodWorker:
     """Runs one pod until it is gone from both the API and the runtime."""
 
     def __init__(self, services: Services, uid: str) -> None:
-        self.services, self.uid = services, uid
+        self.services = services
+        self.uid = uid
         self.subject = PodState(services, uid)
         self._executor = Executor(self.subject)
         self._forced = False
@@ -336,7 +337,8 @@ class PodWorker:
                 self._failures.pop(name, None)
                 self._delays.pop(name, None)
             if isinstance(action, ResizeContainer):
-                self._resize_error, self._resized[action.id] = "", action.limits
+                self._resize_error = ""
+                self._resized[action.id] = action.limits
         except ImagePullError as err:
             self._fail(name, err.reason, err.message, err.retry_at)
         except MountError as err:
@@ -472,7 +474,8 @@ class PodWorker:
 
     def _clean(self) -> None:
         """Remove the pod's logs, cgroups and directory. The directory is last: a new kubelet finds the pod by it."""
-        volumes, node = self.services.volumes, self.services.node
+        volumes = self.services.volumes
+        node = self.services.node
         # The second directory has the logs from before --pod-logs-dir was set.
         remove_logs({Path(node.log_root), volumes.root.parent / "logs"}, self.uid)
         if not self.services.node.systemd_cgroups:

@@ -105,7 +105,8 @@ class NodeInfo:
         changes, because most pods have the same requests as others."""
         share = self._shares.get(expected)
         if share is None:
-            cpu, memory = self.allocatable.get("cpu", 0), self.allocatable.get("memory", 0)
+            cpu = self.allocatable.get("cpu", 0)
+            memory = self.allocatable.get("memory", 0)
             share = self._shares[expected] = (
                 min(1.0, (self.expected_cpu + expected[0]) / cpu) if cpu else 1.0,
                 min(1.0, (self.expected_memory + expected[1]) / memory) if memory else 1.0,
@@ -209,7 +210,8 @@ class Cache:
     def remove_node(self, name: str) -> None:
         """Remove a node. Its pods remain until they are removed too, in case the node comes back."""
         info = self._info(name)
-        info.node, self._nodes = None, None
+        info.node = None
+        self._nodes = None
         self._drop_if_empty(info)
 
     def set_pod(self, pod: core.Pod) -> None:

@@ -92,11 +92,14 @@ def decide(
     """
     verdicts: list[Verdict] = []
     candidates: list[NodeInfo] = []
-    shape, checks, evaluated = shape_of(pod), uncached_filters(record), 0
+    shape = shape_of(pod)
+    checks = uncached_filters(record)
+    evaluated = 0
     for number in range(len(nodes)):
         if len(candidates) >= feasible_max:
             break
-        info, evaluated = nodes[(first + number) % len(nodes)], number + 1
+        info = nodes[(first + number) % len(nodes)]
+        evaluated = number + 1
         if shape not in info.refusals:
             info.remember(shape, _run_filters(CACHEABLE_FILTERS, pod, record, info))
         rejection = info.refusals[shape] or _run_filters(checks, pod, record, info)

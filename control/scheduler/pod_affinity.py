@@ -102,7 +102,8 @@ def neighbors_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host],
                 if _selects(term, pod, other.pod, labels_of):
                     points[term.topologyKey, other.node.labels.get(term.topologyKey, "")] += sign * weighted.weight
     for constraint in pod.spec.topologySpreadConstraints:
-        key, counts = constraint.topologyKey, _count_by_domain(constraint, pod, placed, nodes)
+        key = constraint.topologyKey
+        counts = _count_by_domain(constraint, pod, placed, nodes)
         if constraint.whenUnsatisfiable == "ScheduleAnyway":
             points.subtract({(key, value): count for value, count in counts.items()})
         else:
@@ -141,7 +142,8 @@ def _values(key: str, nodes: Iterable[Host]) -> frozenset[str]:
 
 def _selects(term: core.PodAffinityTerm, owner: core.Pod, other: core.Pod, labels_of: LabelsOf) -> bool:
     """Whether ``term``, which is part of the spec of ``owner``, selects ``other``."""
-    namespace, anywhere = other.metadata.namespace, term.HasField("namespaceSelector")
+    namespace = other.metadata.namespace
+    anywhere = term.HasField("namespaceSelector")
     named = namespace in (term.namespaces or ([] if anywhere else [owner.metadata.namespace]))
     if not named and not (anywhere and _matches(term.namespaceSelector, labels_of(namespace))):
         return False

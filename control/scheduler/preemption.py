@@ -49,7 +49,8 @@ def _plan(pod: core.Pod, record: PodRecord, info: NodeInfo, budgets_of: BudgetsO
     node = info.copy_with({other.key for other in lower})
     if not lower or not fits(pod, record, node):
         return Plan(info.name, (), 0)
-    guarded, victims = _violating_pods(lower, budgets_of), []
+    guarded = _violating_pods(lower, budgets_of)
+    victims = []
     for other in sorted(lower, key=lambda other: other.key not in guarded):
         node.add(other)
         if not fits(pod, record, node):

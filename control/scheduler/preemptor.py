@@ -19,7 +19,9 @@ class Preemptor:
     """Evicts pods, and remembers the reservations for pods of higher priority."""
 
     def __init__(self, client: Client, recorder: EventRecorder, pods: Informer[core.Pod]) -> None:
-        self.client, self.recorder, self.pods = client, recorder, pods
+        self.client = client
+        self.recorder = recorder
+        self.pods = pods
         self.budgets: Informer[PodDisruptionBudget] = Informer(client, PodDisruptionBudget)
         self._reservations: dict[str, PodRecord] = {}  # reservations by pod, each with its node
         self._victims: dict[str, frozenset[str]] = {}

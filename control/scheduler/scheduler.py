@@ -60,8 +60,11 @@ class Scheduler:
         metrics: SchedulerMetrics | None = None,
     ) -> None:
         self.metrics = metrics or SchedulerMetrics()
-        self.client, self.name, self.now = client, name, now
-        self.cache, self.queue = Cache(), Queue()
+        self.client = client
+        self.name = name
+        self.now = now
+        self.cache = Cache()
+        self.queue = Queue()
         self.recorder = EventRecorder(client, name)
         self.pods: Informer[core.Pod] = SharedInformer(client, core.Pod)
         self.nodes: Informer[core.Node] = SharedInformer(client, core.Node)

@@ -32,5 +32,6 @@ def untolerated(
     taints: Iterable[core.Taint], tolerations: Iterable[core.Toleration], effects: Iterable[str]
 ) -> list[core.Taint]:
     """The taints with one of ``effects`` that no toleration matches."""
-    selected, known = set(effects), list(tolerations)
+    selected = set(effects)
+    known = list(tolerations)
     return [taint for taint in taints if taint.effect in selected and not tolerated(taint, known)]

@@ -30,7 +30,9 @@ class VolumeBinder:
     ) -> None:
         """``pods_on`` returns the pods of a node, whose volumes count toward its limits. ``nodes_using`` returns the
         nodes whose pods use a claim."""
-        self.client, self._pods_on, self._nodes_using = client, pods_on, nodes_using
+        self.client = client
+        self._pods_on = pods_on
+        self._nodes_using = nodes_using
         self.claims: Informer[core.PersistentVolumeClaim] = Informer(client, core.PersistentVolumeClaim)
         self.volumes: Informer[core.PersistentVolume] = Informer(client, core.PersistentVolume)
         self.classes: Informer[StorageClass] = Informer(client, StorageClass)

@@ -173,7 +173,8 @@ class ActionExecutor:
             record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **inputs})
             if record is None:
                 environment = {**action.proxies, **action.environment, **variables}
-                hosts, shm_bytes = tuple(self._request.hosts), self._request.shm_bytes
+                hosts = tuple(self._request.hosts)
+                shm_bytes = self._request.shm_bytes
                 action = replace(action, network=network, environment=environment, hosts=hosts, shm_bytes=shm_bytes)
                 record = await self._run_uncached(step, action, chain, diff_ids, mounts)
                 await in_thread(self._tools.cache.put, key, record)
@@ -192,7 +193,9 @@ class ActionExecutor:
 
         Returns the mounts for the runner, a text per mount for the cache to compare, and variables for the command.
         """
-        bounds, marks, variables = [], [], {}
+        bounds = []
+        marks = []
+        variables = {}
         for mount in action.mounts:
             if mount.kind == "secret":
                 secret = self._secret(mount, action.line)
@@ -217,9 +220,11 @@ class ActionExecutor:
                 bound, mark = await self._seeded_cache(used, mount, action.line)
             elif mount.kind == "cache":
                 directory = await used.enter_async_context(self._tools.cache_mounts.use(mount))
-                bound, mark = MountSource(mount.target, directory, readonly=mount.readonly), f"cache {mount.id}"
+                bound = MountSource(mount.target, directory, readonly=mount.readonly)
+                mark = f"cache {mount.id}"
             else:
-                bound, mark = MountSource(mount.target, tmpfs_bytes=mount.size_bytes), f"tmpfs {mount.size_bytes}"
+                bound = MountSource(mount.target, tmpfs_bytes=mount.size_bytes)
+                mark = f"tmpfs {mount.size_bytes}"
             bounds.append(bound)
             marks.append(mark)
         return bounds, marks, variables
@@ -266,9 +271,11 @@ class ActionExecutor:
             chain: Sequence[Digest] = ()
             if mount.from_:
                 chain = await self._source_chain(mount.from_, line)
-                stack, layers = self._open(opened, chain), tuple(self._paths(chain))
+                stack = self._open(opened, chain)
+                layers = tuple(self._paths(chain))
             else:
-                stack, layers = Stack([self._context]), (self._context.path,)
+                stack = Stack([self._context])
+                layers = (self._context.path,)
             place = stack.resolve(split(mount.source), follow_last=True)
             if stack.lookup(place) is None and place:
                 raise StepFailed(line, f'--mount: "{mount.source}" is not in {mount.from_ or "the build context"}')

@@ -52,7 +52,8 @@ def _source(bound: MountSource, on_disk: Path, directory: Path) -> Path:
         return _file(bound, directory / "merged" / "file")
     if bound.tmpfs_bytes is None:
         writable = bound.kept or _private_directory(on_disk)
-        upper, work = writable / "upper", writable / "work"
+        upper = writable / "upper"
+        work = writable / "work"
         upper.mkdir(mode=0o755, exist_ok=True)
         if work.exists():  # the kernel refuses the work directory of an earlier volatile overlay
             remove_tree(work)

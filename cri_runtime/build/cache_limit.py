@@ -36,7 +36,8 @@ def select_evictions(entries: Iterable[Entry], bytes_max: int) -> set[str]:
 
     An entry that alone exceeds the limit is removed without displacing the older ones.
     """
-    total, names = 0, set[str]()
+    total = 0
+    names = set[str]()
     for index, entry in enumerate(sorted(entries, reverse=True)):
         if entry.size_bytes <= bytes_max:
             total += entry.size_bytes
@@ -51,7 +52,10 @@ class CacheLimit:
     def __init__(
         self, store: ImageStore, cache: BuildCache, mounts: CacheMounts, contexts: ContextCache, bytes_max: int
     ) -> None:
-        self._store, self._cache, self._mounts, self._contexts = store, cache, mounts, contexts
+        self._store = store
+        self._cache = cache
+        self._mounts = mounts
+        self._contexts = contexts
         self.bytes_max = bytes_max
         self._lock = asyncio.Lock()
         self._checked: tuple[int, int, int] | None = None

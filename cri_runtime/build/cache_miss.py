@@ -2,7 +2,9 @@
 
 from collections.abc import Mapping
 
-BELOW, TEXT, FILE = "below", "instruction", "file "
+BELOW = "below"
+TEXT = "instruction"
+FILE = "file "
 _NAMED_MAX = 3
 
 

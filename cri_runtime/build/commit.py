@@ -68,7 +68,8 @@ async def commit(
 
     ``run_config``, unless empty, is JSON that replaces the ``config`` object of the base. Raises ImageError, OSError.
     """
-    names, image = new.names, store.get(base, removed=True)
+    names = new.names
+    image = store.get(base, removed=True)
     config = apply_changes(_with_run_config(image.config, run_config) if run_config else image.config, new.changes)
     layers = [layer.descriptor for layer in image.layers]
     async with store.holding(digest for layer in image.layers for digest in (layer.descriptor.digest, layer.chain_id)):
@@ -79,10 +80,8 @@ async def commit(
 
 async def import_archive(store: ImageStore, archive: Path, platform: Platform, new: NewImage) -> Image:
     """Add an image whose only layer is a tar archive, compressed or not. Raises ImageError, OSError."""
-    names, config = (
-        new.names,
-        apply_changes(ImageConfig(platform.os, platform.architecture, platform.variant), new.changes),
-    )
+    names = new.names
+    config = apply_changes(ImageConfig(platform.os, platform.architecture, platform.variant), new.changes)
     async with store.holding():
         layer = await in_thread(_copy_archive, store, archive)
         return await _add(store, config, [], layer, "", new, names)
@@ -137,5 +136,6 @@ async def _add(
     history = (*config.history, *missing, HistoryEntry(now, created_by, new.comment, empty_layer=layer is None))
     config = replace(config, created=now, author=new.author, history=history)
     if layer is not None:
-        config, layers = replace(config, diff_ids=(*config.diff_ids, layer.diff_id)), [*layers, layer.descriptor]
+        config = replace(config, diff_ids=(*config.diff_ids, layer.diff_id))
+        layers = [*layers, layer.descriptor]
     return await store.add_config(config, layers, names)

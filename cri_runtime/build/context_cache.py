@@ -43,7 +43,9 @@ class CachedContext:
 
     def __init__(self, path: Path, operation: int) -> None:
         """Lock ``path``. Raises BlockingIOError if it is in use, and FileNotFoundError if it has been removed."""
-        self.name, self.files, self._path = path.name, path / "files", path
+        self.name = path.name
+        self.files = path / "files"
+        self._path = path
         self._fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             fcntl.flock(self._fd, operation | fcntl.LOCK_NB)

@@ -157,7 +157,8 @@ class _Differ:
             return False
 
     def _file(self, rel: Rel, st: os.stat_result) -> Change:
-        name, kind = "/".join(rel), stat.S_IFMT(st.st_mode)
+        name = "/".join(rel)
+        kind = stat.S_IFMT(st.st_mode)
         if kind == stat.S_IFLNK:
             return Change(symlink_entry(name, self._upper.readlink(rel) or "", *self._owner(st), int(st.st_mtime)))
         if kind != stat.S_IFREG:

@@ -32,7 +32,9 @@ def expand_only(text: str, variables: Mapping[str, str], escape: str = "\\") -> 
 def split_words(text: str, escape: str = "\\") -> list[str]:
     """Split at blanks outside quotes. Quotes and escapes are kept for :func:`expand`. Raises WordError."""
     words: list[str] = []
-    current, quote, at = "", "", 0
+    current = ""
+    quote = ""
+    at = 0
     while at < len(text):
         char = text[at]
         if char == escape and quote != "'" and at + 1 < len(text):
@@ -45,7 +47,8 @@ def split_words(text: str, escape: str = "\\") -> list[str]:
             quote = char
         elif char.isspace():
             words += [current] if current else []
-            current, at = "", at + 1
+            current = ""
+            at = at + 1
             continue
         current += char
         at += 1
@@ -105,7 +108,8 @@ class _Expander:
         end = self._text.find("'", self._at)
         if end < 0:
             raise WordError("a ' is not closed")
-        out, self._at = self._text[self._at : end], end + 1
+        out = self._text[self._at : end]
+        self._at = end + 1
         return out
 
     def _variable(self) -> str:
@@ -122,7 +126,8 @@ class _Expander:
         match = _NAME.match(self._text, self._at)
         if match is None:
             raise WordError("${ is not followed by a variable name")
-        name, self._at = match[0], match.end()
+        name = match[0]
+        self._at = match.end()
         if self._text[self._at : self._at + 1] == "}":
             self._at += 1
             return self._variables.get(name, "")
@@ -131,7 +136,8 @@ class _Expander:
             raise WordError(f"${{{name}: unknown modifier, or a }} is missing")
         self._at += len(operator)
         if operator in ("/", "//"):
-            pattern, new = self._until("/"), self._until("}")
+            pattern = self._until("/")
+            new = self._until("}")
             return _replace(self._variables.get(name, ""), pattern, new, all_of_it=operator == "//")
         return self._apply_modifier(name, operator, self._until("}"))
 
@@ -192,12 +198,15 @@ def glob_regex(pattern: str, star: str = ".*", any_char: str = ".") -> str:
     The part after a ``*``, up to the next one, matches at its first occurrence, without backtracking. A later one could
     not match more, and trying all combinations could take years.
     """
-    parts, out, at = list[str](), "", 0
+    parts = list[str]()
+    out = ""
+    at = 0
     while at < len(pattern):
         char = pattern[at]
         at += 1
         if char == "*":
-            parts, out = [*parts, out], ""
+            parts = [*parts, out]
+            out = ""
         elif char == "?":
             out += any_char
         elif char == "[" and (end := pattern.find("]", at + 1)) > 0:
@@ -206,7 +215,8 @@ def glob_regex(pattern: str, star: str = ".*", any_char: str = ".") -> str:
             at = end + 1
         else:
             if char == "\\" and at < len(pattern):
-                char, at = pattern[at], at + 1
+                char = pattern[at]
+                at = at + 1
             out += re.escape(char)
     if not parts:
         return out

@@ -24,7 +24,8 @@ def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str
     hasher = Hasher()
     noted: dict[str, Digest] = {}
     for item, linked in hard_links(items):
-        path, kind = "/".join(item.target), item.kind
+        path = "/".join(item.target)
+        kind = item.kind
         content = f"link to {linked}" if linked else _content_digest(item, kind)
         what = f"{kind}\0{item.uid}\0{item.gid}\0{item.mode}\0{content}"
         digest = _digest_of(os.fsencode(what))
@@ -67,7 +68,8 @@ def _content_digest(item: Item, kind: str) -> str:
     if kind == "special":
         st = item.source[2].st
         return _digest_of(f"{stat.S_IFMT(st.st_mode)} {st.st_rdev}".encode())
-    state, size = sha256(), min(item.size_bytes + 1, CHUNK_BYTES)
+    state = sha256()
+    size = min(item.size_bytes + 1, CHUNK_BYTES)
     fd = open_source(item)
     try:
         while chunk := os.read(fd, size):

@@ -134,7 +134,8 @@ class _Git:
     """Runs git in one directory, without prompts, hooks, or the node's git configuration."""
 
     def __init__(self, url: str, directory: Path, login: UrlLogin | None) -> None:
-        self._url, self._secrets = url, login.secrets if login else ()
+        self._url = url
+        self._secrets = login.secrets if login else ()
         self._directory = directory
         # Pass the login in the environment, since every user can read arguments. Git asks a helper again when a server
         # redirects it to another one, which must not get the login. It would send a configured header there too.

@@ -153,7 +153,9 @@ def hard_links(items: Iterable[Item]) -> Iterator[tuple[Item, str]]:
 def write_layer(items: Iterable[Item], writer: LayerWriter) -> WrittenLayer:
     """Write a layer with the items. The same items with the same times give the same bytes. Blocks."""
     for item, linked in hard_links(items):
-        name, kind, mtime = "/".join(item.target), item.kind, _seconds(item.mtime_ns)
+        name = "/".join(item.target)
+        kind = item.kind
+        mtime = _seconds(item.mtime_ns)
         if linked:
             writer.add(link_entry(name, linked, item.mode, item.uid, item.gid, mtime))
         elif kind == "dir":

@@ -38,7 +38,8 @@ def change_mode(text: str, mode: int, is_dir: bool) -> int:
 
 def _apply_change(mode: int, who: str, operator: str, letters: str, is_executable: bool) -> int:
     """Apply one change. ``is_executable``: the file has an execute bit or is a directory, so ``X`` applies."""
-    mask, bits = 0, 0
+    mask = 0
+    bits = 0
     for one in who:
         mask |= _WHO[one]
     for letter in letters:

@@ -99,7 +99,8 @@ def _directives(lines: list[str]) -> dict[str, str]:
         match = _DIRECTIVE.match(line.strip())
         if match is None or match[1].lower() not in _KNOWN_DIRECTIVES:
             break
-        name, value = match[1].lower(), match[2]
+        name = match[1].lower()
+        value = match[2]
         if name in directives:
             raise DockerfileError(number, f"the {name} directive is specified twice")
         directives[name] = value
@@ -117,9 +118,11 @@ def _nodes(lines: list[str], escape: str) -> Iterator[Node]:
         if _is_blank_or_comment(lines[at]):
             at += 1
             continue
-        start, parts = at, list[str]()
+        start = at
+        parts = list[str]()
         while at < len(lines):
-            line, at = lines[at], at + 1
+            line = lines[at]
+            at = at + 1
             if parts and _is_blank_or_comment(line):
                 continue
             match = continued.search(line)
@@ -169,7 +172,8 @@ def _heredocs(words: list[str], lines: list[str], at: int, line: int) -> tuple[t
         while True:
             if at >= len(lines):
                 raise DockerfileError(line, f'the here-document "{name}" is not terminated: no line is just {name}')
-            current, at = lines[at], at + 1
+            current = lines[at]
+            at = at + 1
             if dash:
                 current = current.lstrip("\t")
             if current == name:

@@ -47,7 +47,8 @@ class Plan:
     @property
     def images(self) -> list[str]:
         """The images that the stages are based on, or take files from."""
-        stages, names = {stage.number: stage for stage in self.stages}, []
+        stages = {stage.number: stage for stage in self.stages}
+        names = []
         for stage in self.stages:
             sources = [name for instruction in stage.instructions for name in _sources(instruction)]
             names += [stage.base] if isinstance(stage.base, str) and stage.base != "scratch" else []

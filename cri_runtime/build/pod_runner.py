@@ -384,7 +384,8 @@ class _LineReader:
             return
         *lines, self._rest = (self._rest + data).split(b"\n")
         if self._rest and (not data or len(self._rest) > _LINE_BYTES_MAX):  # the last line may have no newline
-            lines, self._rest = [*lines, self._rest], b""
+            lines = [*lines, self._rest]
+            self._rest = b""
         for line in lines:
             self._output(line.removesuffix(b"\r").decode("utf-8", "replace"), self._is_stderr)
         if not data and not self.ended.done():

@@ -145,7 +145,8 @@ class Stages:
         for position, instruction in enumerate(instructions):
             names = (*self._request.tags[:1], self._request.target, stage.title, str(position))
             place = " ".join(names if self._platform == Platform.host() else (*names, str(self._platform)))
-            step, start = self._announce(stage, instruction.line, instruction.text, place), time.monotonic()
+            step = self._announce(stage, instruction.line, instruction.text, place)
+            start = time.monotonic()
             await self._instruction(built, instruction, executor, step)
             step.report_status("ended", f"{time.monotonic() - start:.1f}")
         return built

@@ -68,7 +68,8 @@ class _OpenDirectory:
     """A directory on the current path of a walk, with the names that are still to visit."""
 
     def __init__(self, tree: Tree, top: Rel, below: Rel, parent: int = -1) -> None:
-        self._tree, self._place = tree, (*top, *below)
+        self._tree = tree
+        self._place = (*top, *below)
         self.below = below
         self._fd = -1 if parent < 0 else os.open(below[-1], _DIRECTORY, dir_fd=parent)
         self.names = iter(sorted(os.listdir(self.open())))  # noqa: PTH208 (a descriptor is not a path)

@@ -42,9 +42,11 @@ def parse(mountinfo: str) -> tuple[dict[str, Path], Path | None]:
     tops: dict[str, Path] = {}
     unified: Path | None = None
     for mount in procfs.parse_mounts(mountinfo):
-        mount_point, fstype = Path(mount.target), mount.filesystem
+        mount_point = Path(mount.target)
+        fstype = mount.filesystem
         if fstype == "cgroup2" and mount_point == TOP:  # it hides everything that was mounted there before
-            tops, unified = {}, mount_point
+            tops = {}
+            unified = mount_point
         elif fstype == "cgroup2":
             unified = unified or mount_point
         elif fstype == "cgroup":

@@ -128,7 +128,8 @@ class EmulatedCgroups:
         directory = self._dir(path)
         if not directory.exists():
             return None
-        name, pids = directory.name, self._recent(directory.name)
+        name = directory.name
+        pids = self._recent(directory.name)
         self._cpu_ns[name] = max(self._cpu_ns.get(name, 0), sum(map(_ticks, pids)) * TICK_NS)
         used = _memory(pids, "smaps_rollup", "Pss_")
         limit = read_int(directory / "memory.max")
@@ -144,7 +145,8 @@ class EmulatedCgroups:
     def _recent(self, container: str) -> list[int]:
         """The recently seen pids of a container. One scan of /proc serves all containers measured together."""
         if time.monotonic() > self._seen_at + WATCH_S / 2:
-            self._seen, self._seen_at = pids_by_container(self._foreign), time.monotonic()
+            self._seen = pids_by_container(self._foreign)
+            self._seen_at = time.monotonic()
         return self._seen.get(container, [])
 
 

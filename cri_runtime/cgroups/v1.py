@@ -158,7 +158,8 @@ class V1:
     def counters(self, path: str) -> dict[str, int]:
         """See the protocol."""
         acct, cpu, memory, pids = (self._dir(name, path) for name in ("cpuacct", "cpu", "memory", "pids"))
-        cpu_stat, memory_stat = read_table(f"{cpu}/cpu.stat"), read_table(f"{memory}/memory.stat")
+        cpu_stat = read_table(f"{cpu}/cpu.stat")
+        memory_stat = read_table(f"{memory}/memory.stat")
         counters = {
             "cpu_user_ns": read_int(f"{acct}/cpuacct.usage_user"),
             "cpu_system_ns": read_int(f"{acct}/cpuacct.usage_sys"),
@@ -211,7 +212,8 @@ class V1:
     def _child_quotas(self, path: str, limits: Limits) -> list[tuple[str, str]]:
         """The writes that lower the CPU quotas of child cgroups to that in ``limits``. Unlike v2, v1 refuses a quota
         below that of a child, even if the child has no processes."""
-        directory, writes = self._dir("cpu", path), []
+        directory = self._dir("cpu", path)
+        writes = []
         if limits.cpu_quota_us > 0:
             for name in subdirectory_names(directory):
                 period = read_int(f"{directory}/{name}/cpu.cfs_period_us") or CPU_PERIOD_US

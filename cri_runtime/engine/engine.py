@@ -21,7 +21,9 @@ class Engine:
     """
 
     def __init__(self, runtime: Runtime, state_dir: Path, program: tuple[str, ...], socket: Path) -> None:
-        self.runtime, self.cri, self.images = runtime, runtime.cri, runtime.images
+        self.runtime = runtime
+        self.cri = runtime.cri
+        self.images = runtime.images
         self.state_dir = state_dir
         table: dict[str, Container] = {}
         self.events = Events(state_dir / "events.jsonl")

@@ -128,7 +128,8 @@ class Events:
 
 def matches_filters(event: Event, filters: Filters) -> bool:
     """Pure: whether an event matches the filters."""
-    actor, kind = event["Actor"], event["Type"]
+    actor = event["Actor"]
+    kind = event["Type"]
     name = actor["Attributes"].get("name", "")
     image = name if kind == "image" else actor["Attributes"].get("image", "")
 

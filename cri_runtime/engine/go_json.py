@@ -42,7 +42,8 @@ class NoAction:
 @cache
 def schema_of(hint: object) -> Any:
     """The schema for a type, such as those of ``model/docker_types.py``."""
-    origin, args = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    args = get_args(hint)
     if is_typeddict(hint):
         return {name: schema_of(inner) for name, inner in get_type_hints(hint, include_extras=True).items()}
     if origin is Annotated:

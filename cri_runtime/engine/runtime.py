@@ -138,7 +138,9 @@ class Stub:
     """
 
     def __init__(self, endpoint: str, channel: Channel, service: ServiceDescriptor) -> None:
-        self._endpoint, self._channel, self._service = endpoint, channel, service
+        self._endpoint = endpoint
+        self._channel = channel
+        self._service = service
 
     def __getattr__(self, name: str) -> Any:
         method: MethodDescriptor = self._service.methods_by_name[name]

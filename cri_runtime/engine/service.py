@@ -52,13 +52,15 @@ async def serve(
             return
         server = await _listen(stack, application(engine), sockets, tls)
         log.info("serving", extra={"runtime": endpoint, "containers": len(engine.containers.all())})
-        requests, used_at = 0, time.monotonic()
+        requests = 0
+        used_at = time.monotonic()
         while not watching.done() and time.monotonic() - used_at < idle_s:
             _drain_activations()
             # An engine that is needed cannot exit before ``idle_s`` has passed, so it checks less often.
             await asyncio.wait([watching], timeout=idle_s / 4 if engine.is_needed else min(POLL_S, idle_s))
             if server.connections or server.requests_count != requests or engine.is_needed:
-                requests, used_at = server.requests_count, time.monotonic()
+                requests = server.requests_count
+                used_at = time.monotonic()
         log.info("exiting", extra={"cause": watching.result() if watching.done() else "the engine is idle"})
 
 
@@ -88,7 +90,8 @@ async def _refuse(reason: str, sockets: list[socket.socket], tls: ssl.SSLContext
     """Report to clients why the engine cannot serve, until none is left. The next client starts a new engine."""
     log.error("cannot serve", extra={"cause": reason})
     async with AsyncExitStack() as stack:
-        server, requests = await _listen(stack, unavailable_application(reason), sockets, tls), -1
+        server = await _listen(stack, unavailable_application(reason), sockets, tls)
+        requests = -1
         while server.connections or server.requests_count != requests:
             requests = server.requests_count
             _drain_activations()

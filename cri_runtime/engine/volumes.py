@@ -30,7 +30,8 @@ from knarr.linux.trees import disk_usage, remove_tree
 from knarr.linux.unmounting import unmount
 from knarr.storage.files import make_directory, replace_file, sync_directory
 
-DATA, METADATA_FILE = "_data", "volume.json"
+DATA = "_data"
+METADATA_FILE = "volume.json"
 ANONYMOUS = "com.docker.volume.anonymous"
 """Docker's label of anonymous volumes, whose names are random."""
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}")  # Docker requires two characters; here one is enough
@@ -98,7 +99,9 @@ class Volumes:
     """All volumes in ``directory``. ``table`` holds the containers by ID."""
 
     def __init__(self, directory: Path, table: dict[str, Container], events: Events) -> None:
-        self._directory, self._table, self._events = directory, table, events
+        self._directory = directory
+        self._table = table
+        self._events = events
         self._holders: set[tuple[str, str]] = set()  # the volume and the holder of each call of mount()
         self._mounting: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
@@ -146,7 +149,8 @@ class Volumes:
         Raises BadRequest, OSError.
         """
         if not name:
-            name, labels = secrets.token_hex(32), {**labels, ANONYMOUS: ""}
+            name = secrets.token_hex(32)
+            labels = {**labels, ANONYMOUS: ""}
         if not self._exists(name):
             _check(name, options)
             directory = self._directory / name
@@ -216,7 +220,8 @@ class Volumes:
                 size = await volume.size_bytes()
                 with suppress(Conflict, NotFound):  # a concurrent request used or removed it
                     await self.remove(volume.name)
-                    names, freed = [*names, volume.name], freed + size
+                    names = [*names, volume.name]
+                    freed = freed + size
         self._events.publish("volume", "prune", "", {"reclaimed": str(freed)})
         return names, freed
 

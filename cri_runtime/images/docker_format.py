@@ -81,8 +81,10 @@ def repository(name: str) -> str:
 
 def document_of(response: "InspectResponse") -> dict[str, Any]:
     """What ``docker image inspect`` shows, without the fields that the image does not set."""
-    image, config = response.image, json.loads(response.config)
-    rootfs, history = config.get("rootfs") or {}, config.get("history") or [{}]
+    image = response.image
+    config = json.loads(response.config)
+    rootfs = config.get("rootfs") or {}
+    history = config.get("history") or [{}]
     optional = {
         "Comment": config.get("comment") or history[-1].get("comment"),
         "Created": config.get("created"),

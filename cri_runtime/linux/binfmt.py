@@ -56,7 +56,8 @@ def has_interpreter(architecture: str, rules: Iterable[str]) -> bool:
 def _matches(rule: str, header: bytes) -> bool:
     first, _, rest = rule.partition("\n")
     fields = dict(line.partition(" ")[::2] for line in rest.splitlines())
-    magic, mask = bytes.fromhex(fields.get("magic", "")), bytes.fromhex(fields.get("mask", ""))
+    magic = bytes.fromhex(fields.get("magic", ""))
+    mask = bytes.fromhex(fields.get("mask", ""))
     mask = mask or b"\xff" * len(magic)
     if first != "enabled" or "F" not in fields.get("flags:", "") or fields.get("offset") != "0" or not magic:
         return False

@@ -124,7 +124,8 @@ def _ranges(profile: Profile, abi: str) -> list[tuple[int, _Body]]:
     If the profile refuses calls by default, those that are unknown or newer than all that it names get ENOSYS, as with
     runc: a C library then falls back to an older call.
     """
-    numbers, rules = numbers_of(abi), _rules_by_name(profile, abi)
+    numbers = numbers_of(abi)
+    rules = _rules_by_name(profile, abi)
     default = profile.default_action
     is_permissive = default in (ALLOW, LOG) or default & ~0xFFFF == TRACE
     refused: _Body = ((_RET, 0, 0, default),)
@@ -190,7 +191,8 @@ def _conjunction(rule: Rule, is_64_bit: bool) -> list[Instruction]:
     return tail
 
 
-_PASS, _FAIL = -1, -2
+_PASS = -1
+_FAIL = -2
 
 
 def _test(arg: Arg) -> tuple[list[Instruction], list[Instruction]]:
@@ -225,7 +227,8 @@ def _bisect(ranges: list[tuple[int, _Body]]) -> list[Instruction]:
     if len(ranges) == 1:
         return list(ranges[0][1])
     middle = len(ranges) // 2
-    below, above = _bisect(ranges[:middle]), _bisect(ranges[middle:])
+    below = _bisect(ranges[:middle])
+    above = _bisect(ranges[middle:])
     start = ranges[middle][0]
     if len(below) < 256:
         return [(_JGE, len(below), 0, start), *below, *above]

@@ -45,7 +45,10 @@ class Call:
     __slots__ = ("args", "name", "report", "tolerated")
 
     def __init__(self, name: str, *args: object, tolerated: int = 0, report: bytes = b"") -> None:
-        self.name, self.args, self.tolerated, self.report = name, args, tolerated, report
+        self.name = name
+        self.args = args
+        self.tolerated = tolerated
+        self.report = report
 
 
 def errnos(*codes: int) -> int:

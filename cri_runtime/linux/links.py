@@ -234,7 +234,8 @@ def dump_routes() -> Request:
 
 
 def _rtmsg(destination: Prefix, protocol: int, scope: int) -> bytes:
-    family, length = FAMILIES[destination.version], destination.prefixlen
+    family = FAMILIES[destination.version]
+    length = destination.prefixlen
     head = struct.pack("=BBBBBBBBI", family, length, 0, 0, RT_TABLE_MAIN, protocol, scope, RTN_UNICAST, 0)
     return head + attr(RTA_DST, destination.network_address.packed)
 

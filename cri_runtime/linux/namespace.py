@@ -52,7 +52,8 @@ def loopback_up() -> None:
 
 _syscall = ctypes.PyDLL(None, use_errno=True).syscall
 """Keeps the GIL, which a forked child must hold."""
-_syscall.restype, _syscall.argtypes = ctypes.c_long, (ctypes.c_long, *[ctypes.c_void_p] * 5)
+_syscall.restype = ctypes.c_long
+_syscall.argtypes = (ctypes.c_long, *[ctypes.c_void_p] * 5)
 _CLONE, _CLONE3 = (number_of(name, os.uname().machine) for name in ("clone", "clone3"))
 
 
@@ -85,7 +86,8 @@ def clone3(flags: int, cgroup: int = -1) -> tuple[int, int]:
     pidfd = ctypes.c_int(-1)
     args = _CloneArgs(flags=flags | CLONE_PIDFD, pidfd=ctypes.addressof(pidfd), exit_signal=SIGCHLD)
     if cgroup >= 0:
-        args.flags, args.cgroup = args.flags | CLONE_INTO_CGROUP, cgroup
+        args.flags = args.flags | CLONE_INTO_CGROUP
+        args.cgroup = cgroup
     ctypes.pythonapi.PyOS_BeforeFork()
     pid = -1
     try:

@@ -85,7 +85,8 @@ def set_up_call(tid: int, name: str, args: "Sequence[int]") -> tuple[list[int], 
     Its signals are blocked, so that no handler runs in between. Returns the state for :func:`restore`. Raises OSError.
     """
     _, number, arg_registers, counter, length = LAYOUTS[MACHINE]
-    saved, (mask,) = _transfer_registers(GETREGSET, tid, ()), _query(GETSIGMASK, tid, "<Q")
+    saved = _transfer_registers(GETREGSET, tid, ())
+    (mask,) = _query(GETSIGMASK, tid, "<Q")
     registers: list[Any] = list(saved)
     registers[number] = number_of(name, MACHINE)
     for register, value in zip(arg_registers, args, strict=False):

@@ -181,7 +181,8 @@ def _rules(row: dict[str, Any]) -> list[Rule]:
     if row.get("name") and row.get("names"):
         raise ValueError("a rule has both name and names: use only one")
     names = tuple(_strings(row, "names") if "names" in row and not row.get("name") else [str(row["name"])])
-    action, args = _action(row["action"], row.get("errnoRet")), tuple(map(_arg, row.get("args") or ()))
+    action = _action(row["action"], row.get("errnoRet"))
+    args = tuple(map(_arg, row.get("args") or ()))
     if len({arg.index for arg in args}) < len(args):
         return [Rule(names, action, (arg,)) for arg in args]
     return [Rule(names, action, args)]

@@ -112,7 +112,8 @@ IPC = "semop=1 semget semctl semtimedop msgsnd=11 msgrcv msgget msgctl shmat=21 
 
 def parse_numbers(text: str) -> dict[str, int]:
     """The numbers in one of the lists, by name."""
-    numbers, number = {}, 0
+    numbers = {}
+    number = 0
     for word in text.split():
         name, _, explicit = word.partition("=")
         numbers[name] = number = int(explicit) if explicit else number + 1

@@ -26,7 +26,8 @@ class AssignedNetwork:
     is_pod_independent = True
 
     def __init__(self, record: Path, make: Callable[[str], Network]) -> None:
-        self._record, self._make = record, make
+        self._record = record
+        self._make = make
         self._assigned = asyncio.Event()
         self._live: set[str] = set()
         self._inner: Network | None = None

@@ -77,7 +77,8 @@ class BridgeNetwork:
         user: UserNetwork | None = None,
         host: HostNetwork | None = None,
     ) -> None:
-        self._user, self._host = user, host
+        self._user = user
+        self._host = host
         self._bridge = bridge
         self._mtu = mtu
         self._cluster = [IPv4Network(cidr) for cidr in cluster_cidrs]

@@ -39,8 +39,10 @@ class HostNamespace:
     """
 
     def __init__(self, host: HostNetwork, bridge: str, gateway: str) -> None:
-        self._host, self._table = host, ruleset.table_of(bridge)
-        self._gateway, self._address = IPv4Interface(gateway), IPv4Interface(host.address)
+        self._host = host
+        self._table = ruleset.table_of(bridge)
+        self._gateway = IPv4Interface(gateway)
+        self._address = IPv4Interface(host.address)
         self.link = ruleset.link_of(bridge)
         self._sockets: tuple[Netlink, Netlink] | None = None
         self._ports: list[HostPort] | None = None
@@ -77,7 +79,8 @@ class HostNamespace:
         """Make ``ports``, which are all host ports of the node, reachable from inside the namespace."""
         if self._sockets is None or ports == self._ports:
             return
-        tables, changed = self._sockets[1], set(ports) ^ set(self._ports or ())
+        tables = self._sockets[1]
+        changed = set(ports) ^ set(self._ports or ())
         self._write_table(tables, ports)
         self._ports = ports
         forget_ports(tables, {port.host_port for port in changed if port.protocol == UDP})
@@ -107,7 +110,8 @@ class HostNamespace:
 
     def _write_table(self, tables: Netlink, ports: list[HostPort]) -> None:
         own = [(port.protocol, port.host_port) for port in ports if port.pod_ip == self._host.address]
-        entries, gateway = add_requests(self._table, ports), self._gateway.ip
+        entries = add_requests(self._table, ports)
+        gateway = self._gateway.ip
         tables.request(*ruleset.replace_inner_table(self._table, INTERFACE, self._host, gateway, own, entries))
 
 

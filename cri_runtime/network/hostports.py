@@ -112,7 +112,8 @@ class HostPorts:
     """
 
     def __init__(self, directory: Path, bridge: str, on_machine: bool = True) -> None:
-        self._directory, self._on_machine = directory, on_machine
+        self._directory = directory
+        self._on_machine = on_machine
         self._table = table_of(bridge)
         self._held: dict[str, list[HostPort]] = {}
 

@@ -90,7 +90,8 @@ class AddressPool:
         return address not in self._owners and address not in self._reserved
 
     def _free(self) -> Address:
-        first, size = self._next if self._delays_reuse else 0, self._dynamic.num_addresses
+        first = self._next if self._delays_reuse else 0
+        size = self._dynamic.num_addresses
         for avoided in (() if self._delays_reuse else self._lineages, ()):  # a stopped container may come back
             for offset in range(first, first + size):
                 address = self._dynamic[offset % size]

@@ -24,7 +24,9 @@ class PrivateAddresses:
     """The private sandboxes of one bridge. ``pool`` has their addresses."""
 
     def __init__(self, directory: Path, bridge: str, pool: AddressPool) -> None:
-        self._directory, self._table, self._pool = directory, table_of(bridge), pool
+        self._directory = directory
+        self._table = table_of(bridge)
+        self._pool = pool
         self._owners: set[str] = set()
 
     def __contains__(self, owner: str) -> bool:

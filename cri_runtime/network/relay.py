@@ -168,7 +168,8 @@ class Relay:
         """Send a client's datagram to its server. A datagram that cannot be sent is lost, as in any network."""
         with suppress(OSError):
             data, ancillary, _, sender = self._socket.recvmsg(BUFFER_BYTES, socket.CMSG_SPACE(12))
-            client, info = sender[:2], ancillary[0][2] if ancillary else b""
+            client = sender[:2]
+            info = ancillary[0][2] if ancillary else b""
             hop = self._choose(client, (socket.inet_ntoa(info[4:8]), self.endpoint[1]) if info else self.endpoint)
             if (client, hop) in self._flows:
                 remote, _ = self._flows.pop((client, hop))

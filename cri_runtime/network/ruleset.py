@@ -78,7 +78,8 @@ from knarr.linux import nft
 from knarr.linux.firewall import marks
 from knarr.linux.netlink import Request
 
-HOSTPORTS, HOSTPORTS_AT = "hostports", "hostports_at"
+HOSTPORTS = "hostports"
+HOSTPORTS_AT = "hostports_at"
 PRIVATE = "private"
 ISOLATE = "isolate"
 NODE_ADDRESS = "node_address"
@@ -89,7 +90,9 @@ CLUSTER_DEVICES = "knarr*"
 WSL_LOOPBACK = "loopback0"
 """With the mirrored networking of WSL 2, connections from Windows to localhost arrive on this device."""
 LOOPBACK = IPv4Network("127.0.0.0/8")
-PRIORITY_RAW, PRIORITY_DSTNAT, PRIORITY_SRCNAT = -300, -100, 100
+PRIORITY_RAW = -300
+PRIORITY_DSTNAT = -100
+PRIORITY_SRCNAT = 100
 
 
 def table_of(bridge: str) -> str:
@@ -221,7 +224,8 @@ def _to_pods(match: list[bytes]) -> list[list[bytes]]:
 
 def _to_host(match: list[bytes], host: HostNetwork, gateway: IPv4Address) -> list[list[bytes]]:
     """The rules that redirect the kubelet's port and node ports to the host, where their servers listen."""
-    kubelet, node_ports = (host.kubelet_port, host.kubelet_port), (NODE_PORTS[0], NODE_PORTS[-1])
+    kubelet = (host.kubelet_port, host.kubelet_port)
+    node_ports = (NODE_PORTS[0], NODE_PORTS[-1])
     translate = [nft.load(gateway.packed, nft.R0), nft.load_port(nft.R1), nft.dnat(nft.R0, nft.R1)]
     return [
         [*match, *nft.match_protocol(protocol), *nft.match_ports(*ports), *translate]
@@ -248,7 +252,8 @@ def _translation(table: str, chain: str, rules: Iterable[list[bytes]]) -> list[R
 def _postrouting(
     table: str, bridge: str, pods: IPv4Network, cluster: Sequence[IPv4Network], user: UserNetwork | None
 ) -> list[Request]:
-    from_pods, leaving = [*nft.match_ipv4(), *_network("source", pods)], nft.match_device("out", bridge, equal=False)
+    from_pods = [*nft.match_ipv4(), *_network("source", pods)]
+    leaving = nft.match_device("out", bridge, equal=False)
     rules = [
         [*from_pods, *nft.match_dnatted(), *_network("destination", pods), nft.masquerade()],
         [*nft.match_ipv4(), *_network("source", LOOPBACK), *nft.match_device("out", bridge), nft.masquerade()],
@@ -263,7 +268,8 @@ def _postrouting(
 
 
 def _shield(table: str, bridge: str, cluster: Sequence[IPv4Network]) -> list[Request]:
-    accept, set_id = nft.verdict(nft.ACCEPT), 3
+    accept = nft.verdict(nft.ACCEPT)
+    set_id = 3
     entering = [*nft.match_device("out", bridge), *nft.match_device("in", bridge, equal=False), *nft.match_ipv4()]
     to_private = nft.match_address("destination", PRIVATE, set_id)
     from_node = [*nft.match_device("in", CLUSTER_DEVICES), *nft.match_ipv4()]
@@ -283,8 +289,10 @@ def _shield(table: str, bridge: str, cluster: Sequence[IPv4Network]) -> list[Req
 
 
 def _isolate(table: str, bridge: str, cluster: Sequence[IPv4Network], user: UserNetwork) -> list[Request]:
-    drop, accept = nft.verdict(nft.DROP), nft.verdict(nft.ACCEPT)
-    to_bridge, from_bridge = nft.match_device("out", bridge), nft.match_device("in", bridge)
+    drop = nft.verdict(nft.DROP)
+    accept = nft.verdict(nft.ACCEPT)
+    to_bridge = nft.match_device("out", bridge)
+    from_bridge = nft.match_device("in", bridge)
     entering = [*to_bridge, *nft.match_device("in", bridge, equal=False)]
     leaving = [*from_bridge, *nft.match_device("out", bridge, equal=False)]
     rules = [

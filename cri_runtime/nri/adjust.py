@@ -58,7 +58,8 @@ class Adjuster:
             self._device(plugin, device)
         if adjustment.args:
             self._claim(plugin, "args", "")
-            self.config.command[:], self.config.args[:] = adjustment.args, []
+            self.config.command[:] = adjustment.args
+            self.config.args[:] = []
         if adjustment.linux.HasField("oom_score_adj"):
             self._claim(plugin, "oom_score_adj", "")
             self.config.linux.resources.oom_score_adj = adjustment.linux.oom_score_adj.value

@@ -21,7 +21,9 @@ class Connection:
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, handlers: Mapping[str, Handler]
     ) -> None:
-        self._reader, self._writer, self._handlers = reader, writer, handlers
+        self._reader = reader
+        self._writer = writer
+        self._handlers = handlers
         self._waiting: dict[int, asyncio.Future[ttrpc.Response]] = {}
         self._stream = -1  # a caller uses odd numbers
         self._closed = False
@@ -50,7 +52,8 @@ class Connection:
     async def run(self) -> None:
         """Serve until the plugin closes the connection. Raises FrameError, DecodeError, OSError; every waiting call
         fails with PluginDisconnected."""
-        decoder, limit = Decoder(), asyncio.Semaphore(CALLS_MAX)
+        decoder = Decoder()
+        limit = asyncio.Semaphore(CALLS_MAX)
         try:
             async with asyncio.TaskGroup() as tasks:
                 while data := await self._reader.read(READ_BYTES):

@@ -55,7 +55,8 @@ class Decoder:
                 raise FrameError(f"a frame of {length} bytes is too long")
             if len(self._outer) < OUTER.size + length:
                 return
-            payload, self._outer = self._outer[OUTER.size : OUTER.size + length], self._outer[OUTER.size + length :]
+            payload = self._outer[OUTER.size : OUTER.size + length]
+            self._outer = self._outer[OUTER.size + length :]
             if connection in self._inner:
                 self._inner[connection] += payload
                 yield from self._messages(connection)

@@ -10,8 +10,10 @@ class Gate:
     A listing blocks new creations, and waits for those in progress."""
 
     def __init__(self) -> None:
-        self._creations, self._listings = 0, 0
-        self._idle, self._open = asyncio.Event(), asyncio.Event()
+        self._creations = 0
+        self._listings = 0
+        self._idle = asyncio.Event()
+        self._open = asyncio.Event()
         self._idle.set()
         self._open.set()
 

@@ -44,9 +44,13 @@ def container_of(record: ContainerRecord) -> nri.Container:
     message.linux.resources.CopyFrom(resources_of(cri.LinuxContainerResources.FromString(record.resources)))
     message.linux.cgroups_path = record.cgroup
     message.state = STATES[status.state]
-    message.pid, message.created_at = status.pid, record.created_at
-    message.started_at, message.finished_at, message.exit_code = status.started_at, status.finished_at, status.exit_code
-    message.status_reason, message.status_message = status.reason, status.message
+    message.pid = status.pid
+    message.created_at = record.created_at
+    message.started_at = status.started_at
+    message.finished_at = status.finished_at
+    message.exit_code = status.exit_code
+    message.status_reason = status.reason
+    message.status_message = status.message
     return message
 
 

@@ -29,7 +29,8 @@ log = logging.getLogger(__name__)
 
 NRI_VERSION = "0.11.0"
 """The version of the interface that is implemented here."""
-REGISTRATION_S, REQUEST_S = 5.0, 10.0
+REGISTRATION_S = 5.0
+REQUEST_S = 10.0
 PLUGINS_MAX = 64
 Update = Callable[[str, cri.LinuxContainerResources], Awaitable[None]]
 
@@ -41,7 +42,8 @@ class Plugins(Hooks):
     """
 
     def __init__(self, runtime: RuntimeState, update: Update) -> None:
-        self._runtime, self._update = runtime, update
+        self._runtime = runtime
+        self._update = update
         self._plugins: list[Plugin] = []
         self._connected = 0
         self._gate = Gate()
@@ -107,7 +109,8 @@ class Plugins(Hooks):
     async def _admit(self, plugin: Plugin, registered: "asyncio.Future[nri.RegisterPluginRequest]") -> None:
         async with asyncio.timeout(REGISTRATION_S):
             request = await registered
-        plugin.name, plugin.index = request.plugin_name, request.plugin_idx
+        plugin.name = request.plugin_name
+        plugin.index = request.plugin_idx
         await plugin.configure(
             nri.ConfigureRequest(
                 runtime_name="knarr",

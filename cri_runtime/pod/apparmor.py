@@ -129,7 +129,8 @@ def _requested_profile(security: cri.LinuxContainerSecurityContext) -> tuple[str
     if security.HasField("apparmor"):
         profile = security.apparmor
         return f"{FIELD}.apparmor", profile.profile_type, profile.localhost_ref.removeprefix("localhost/")
-    field, text = f"{FIELD}.apparmor_profile", security.apparmor_profile
+    field = f"{FIELD}.apparmor_profile"
+    text = security.apparmor_profile
     if text in ("", "runtime/default"):
         return field, cri.SecurityProfile.RuntimeDefault, ""
     if text == "unconfined":

@@ -37,7 +37,8 @@ def parse(names: Iterable[str], field: str) -> frozenset[str]:
 
 def effective(add: Iterable[str], drop: Iterable[str], field: str) -> frozenset[str]:
     """The default set with these changes. ``ALL`` on either side is applied first, so that single names override it."""
-    adds, drops = [name.upper() for name in add], [name.upper() for name in drop]
+    adds = [name.upper() for name in add]
+    drops = [name.upper() for name in drop]
     result = set(DEFAULT)
     if "ALL" in adds:
         result = set(ALL)

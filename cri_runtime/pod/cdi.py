@@ -37,7 +37,8 @@ def inject(config: cri.ContainerConfig, directories: Iterable[Path]) -> list[Hoo
     hooks: list[Hook] = []
     if not config.CDI_devices:
         return hooks
-    specs, applied = list(_specs(directories)), set()
+    specs = list(_specs(directories))
+    applied = set()
     for index, device in enumerate(config.CDI_devices):
         field = f"config.CDI_devices[{index}]"
         number, edits = _find(device.name, specs, field)
@@ -120,12 +121,14 @@ def _apply(config: cri.ContainerConfig, edits: Mapping[str, Any], field: str) ->
 
 
 def _hook(hook: Mapping[str, Any], field: str) -> Hook:
-    name, path = hook.get("hookName", ""), str(hook.get("path", ""))
+    name = hook.get("hookName", "")
+    path = str(hook.get("path", ""))
     if name not in STATES:
         raise InvalidConfig(field, f'its spec requires a hook "{name}", but this runtime supports {", ".join(STATES)}')
     if not path.startswith("/"):
         raise InvalidConfig(field, f'its spec has a hook "{path}", whose path must be absolute')
-    args, env = [*map(str, hook.get("args") or [path])], [*map(str, hook.get("env") or ())]
+    args = [*map(str, hook.get("args") or [path])]
+    env = [*map(str, hook.get("env") or ())]
     timeout_s = max(int(hook.get("timeout") or HOOK_TIMEOUT_S), 1)
     return {"name": name, "path": path, "args": args, "env": env, "timeout_s": timeout_s}
 

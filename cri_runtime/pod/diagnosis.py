@@ -90,7 +90,9 @@ def _hidden_names(spec: Spec, mount: Mount) -> list[str]:
     """The entries that the image has below a mount point, and that the container does not see."""
     if "lower" in mount or not Path(mount["source"]).is_dir():
         return []
-    layers, target, names = _layers(spec), mount["target"], set[str]()
+    layers = _layers(spec)
+    target = mount["target"]
+    names = set[str]()
     for layer in layers:
         with (
             suppress(OSError),
@@ -145,11 +147,14 @@ def _describe_file(spec: Spec, fd: int) -> dict[str, Any]:
     if not stat.S_ISREG(mode):
         return {}
     header = _read_header(fd)
-    format_, interpreter = "", b""
+    format_ = ""
+    interpreter = b""
     if header.startswith(b"#!"):  # the kernel ends the name at a space or a tab, but not at a carriage return
-        format_, interpreter = "script", header[2:].partition(b"\n")[0].replace(b"\t", b" ").strip(b" ").split(b" ")[0]
+        format_ = "script"
+        interpreter = header[2:].partition(b"\n")[0].replace(b"\t", b" ").strip(b" ").split(b" ")[0]
     elif header.startswith(b"\x7fELF"):
-        format_, interpreter = "elf", next(_elf_interpreters(header), b"")
+        format_ = "elf"
+        interpreter = next(_elf_interpreters(header), b"")
     path = interpreter.partition(b"\0")[0].decode(errors="replace")
     missing = path if path.startswith("/") and not _exists(spec, path) else ""
     return {"is_executable": bool(mode & 0o111), "format": format_, "missing_interpreter": missing}

@@ -26,7 +26,8 @@ class NotFound(PodError):
 
     def __init__(self, kind: str, name: str) -> None:
         super().__init__(f'{kind} "{name}" does not exist')
-        self.kind, self.name = kind, name
+        self.kind = kind
+        self.name = name
 
 
 class AmbiguousId(PodError):
@@ -66,7 +67,8 @@ class StartFailed(PodError):
 
     def __init__(self, text: str, step: str = "", errno: int = 0) -> None:
         super().__init__(text)
-        self.step, self.errno = step, errno
+        self.step = step
+        self.errno = errno
 
 
 class PluginRefused(PodError):
@@ -82,7 +84,10 @@ class ShimFailed(PodError):
 
     def __init__(self, step: str, errno: int, path: str, text: str) -> None:
         super().__init__(f"{step}: {text}" + (f": {path}" if path else ""))
-        self.step, self.errno, self.path, self.text = step, errno, path, text
+        self.step = step
+        self.errno = errno
+        self.path = path
+        self.text = text
 
 
 class SupervisorExited(ShimFailed):

@@ -163,7 +163,8 @@ class Execs:
         InvalidConfig for an unknown user."""
         home = self._runtime.container_home(container.record.id)
         env = ["TERM=xterm"] if tty and not container.record.tty else []
-        added, command = [*options.env, *command[: options.env_words]], command[options.env_words :]
+        added = [*options.env, *command[: options.env_words]]
+        command = command[options.env_words :]
         if not command:
             raise InvalidConfig("cmd", "must name a program")
         process: dict[str, Any] = {"args": command}
@@ -283,7 +284,8 @@ class Process:
     """A process that the pod's supervisor runs in a container for an exec."""
 
     def __init__(self, sandbox: Sandbox, name: str) -> None:
-        self._sandbox, self._name = sandbox, name
+        self._sandbox = sandbox
+        self._name = name
         self.pid = 0
         self._supervisor: Supervisor | None = None
         self._exit: asyncio.Future[int] = asyncio.get_running_loop().create_future()
@@ -371,7 +373,9 @@ class ExecSession(Session):
         kills: bool = False,
     ) -> None:
         super().__init__(ends, terminal)
-        self._runtime, self._process, self._kills = runtime, process, kills
+        self._runtime = runtime
+        self._process = process
+        self._kills = kills
         self.pid = process.pid
         self._closed = False
 

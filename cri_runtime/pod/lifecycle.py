@@ -56,15 +56,20 @@ def _running_status(report: Mapping[str, Any]) -> Status:
 
 
 def _exit_status(report: Mapping[str, Any]) -> Status:
-    code, error = report["exit_code"], report.get("error")
+    code = report["exit_code"]
+    error = report.get("error")
     if report.get("lost"):
-        reason, message = "Unknown", LOST_TEXT
+        reason = "Unknown"
+        message = LOST_TEXT
     elif error:
-        reason, message = "StartError", start_error_text(error)
+        reason = "StartError"
+        message = start_error_text(error)
     elif report.get("oom") and code:
-        reason, message = "OOMKilled", "a process of the container exceeded the memory limit"
+        reason = "OOMKilled"
+        message = "a process of the container exceeded the memory limit"
     else:
-        reason, message = ("Error" if code else "Completed"), ""
+        reason = "Error" if code else "Completed"
+        message = ""
     return Status("exited", 0, report["started_at"], report["finished_at"], code, reason, message)
 
 

@@ -118,7 +118,8 @@ class Metrics:
 
     async def sandbox(self, sandbox: Sandbox) -> cri.PodSandboxMetrics:
         """The metrics of the pod's network and of its running containers."""
-        record, meta = sandbox.record, sandbox.record.message.metadata
+        record = sandbox.record
+        meta = sandbox.record.message.metadata
         response = cri.PodSandboxMetrics(pod_sandbox_id=record.id)
         labels = ("", record.id, "", "", meta.namespace, meta.name)
         if sandbox.supervisor and not record.host_network:

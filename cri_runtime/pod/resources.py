@@ -63,7 +63,8 @@ async def _join_new_cgroups(runtime: RuntimeState, container: Container) -> None
     """If a new limit needed a cgroup in another v1 hierarchy, add it to the spec: later processes join it, too."""
     record = container.record
     home = runtime.container_home(record.id)
-    document, tasks = read_spec(home), list(runtime.cgroups.join(record.cgroup).tasks)
+    document = read_spec(home)
+    tasks = list(runtime.cgroups.join(record.cgroup).tasks)
     if document is None or document["cgroup"]["tasks"] == tasks:
         return
     document["cgroup"]["tasks"] = tasks

@@ -35,7 +35,8 @@ class SandboxPool:
     def __init__(
         self, make: Callable[[cri.PodSandboxConfig], Awaitable[Sandbox]], destroy: Callable[[Sandbox], Awaitable[None]]
     ) -> None:
-        self._make, self._destroy = make, destroy
+        self._make = make
+        self._destroy = destroy
         self._kind: cri.PodSandboxConfig | None = None
         self._pool: deque[CreationTask] = deque()  # Invariant: all but the last are ready
         self._target_size = 1

@@ -49,7 +49,9 @@ class Connection:
         self, sock: socket.socket, on_event: Callable[[dict[str, Any]], None], on_end: Callable[[], None]
     ) -> None:
         sock.setblocking(False)
-        self._socket, self._on_event, self._on_end = sock, on_event, on_end
+        self._socket = sock
+        self._on_event = on_event
+        self._on_end = on_end
         self._reader = messages.Reader(sock)
         self._waiting: dict[int, asyncio.Future[Response]] = {}
         self._sequence = secrets.randbits(48)  # random, so that responses to an earlier daemon match no request
@@ -262,7 +264,8 @@ class Supervisor:
             supervisor.connection.close()
             await _kill_hung(state)
             return None
-        supervisor.pid, supervisor.forks = int(ok["pid"]), "forks" in ok
+        supervisor.pid = int(ok["pid"])
+        supervisor.forks = "forks" in ok
         supervisor.intercepts = "intercepts" in ok
         return supervisor, ok["containers"]
 

@@ -126,7 +126,8 @@ def user_namespace(options: cri.NamespaceOption) -> UserNamespace | None:
     """The pod's user namespace for the shim: the first host ids and the number of ids; None without one."""
     if not has_user_namespace(options):
         return None
-    uids, gids = options.userns_options.uids[0], options.userns_options.gids[0]
+    uids = options.userns_options.uids[0]
+    gids = options.userns_options.gids[0]
     return {"uid": uids.host_id, "uids": uids.length, "gid": gids.host_id, "gids": gids.length}
 
 
@@ -331,7 +332,8 @@ def _device_nodes(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) ->
     is_privileged = config.linux.security_context.privileged
     nodes: list[Device] = []
     for index, device in enumerate(config.devices):
-        host, inside = Path(device.host_path), os.path.normpath(device.container_path or device.host_path)
+        host = Path(device.host_path)
+        inside = os.path.normpath(device.container_path or device.host_path)
         if is_privileged and (inside == str(host) or not extensions.is_restartable(sandbox)):
             continue
         if not inside.startswith("/dev/"):

@@ -25,7 +25,8 @@ class Stats:
         return self._container(container)
 
     def _container(self, container: Container) -> cri.ContainerStats:
-        record, config = container.record, container.record.message
+        record = container.record
+        config = container.record.message
         stats = cri.ContainerStats()
         stats.attributes.id = record.id
         stats.attributes.metadata.CopyFrom(config.metadata)
@@ -42,7 +43,8 @@ class Stats:
     async def sandbox(self, sandbox: Sandbox) -> cri.PodSandboxStats:
         """The pod's current usage: the sum over its running containers, and its network. CPU time is the sum over all
         its containers, including exited ones."""
-        record, config = sandbox.record, sandbox.record.message
+        record = sandbox.record
+        config = sandbox.record.message
         stats = cri.PodSandboxStats()
         stats.attributes.id = record.id
         stats.attributes.metadata.CopyFrom(config.metadata)
@@ -100,5 +102,7 @@ def _fill_network(usage: cri.NetworkUsage, devices: Sequence[procfs.Device]) -> 
     for index, counters in enumerate(devices):
         device = usage.default_interface if index == 0 else usage.interfaces.add()
         device.name = counters.name
-        device.rx_bytes.value, device.rx_errors.value = counters.rx_bytes, counters.rx_errors
-        device.tx_bytes.value, device.tx_errors.value = counters.tx_bytes, counters.tx_errors
+        device.rx_bytes.value = counters.rx_bytes
+        device.rx_errors.value = counters.rx_errors
+        device.tx_bytes.value = counters.tx_bytes
+        device.tx_errors.value = counters.tx_errors

@@ -109,7 +109,8 @@ def has_user_namespace(options: cri.NamespaceOption) -> bool:
 def validate_user_namespace_of(config: cri.ContainerConfig, pod: cri.PodSandboxConfig) -> None:
     """Check that a container asks for its pod's user namespace, and for the same id mappings in its mounts. Raises
     InvalidConfig."""
-    options, own = pod.linux.security_context.namespace_options, config.linux.security_context.namespace_options
+    options = pod.linux.security_context.namespace_options
+    own = config.linux.security_context.namespace_options
     if own.HasField("userns_options") and own.userns_options != options.userns_options:
         field = "config.linux.security_context.namespace_options.userns_options"
         if has_user_namespace(own) or has_user_namespace(options):

@@ -59,7 +59,11 @@ class Registry:
         middlewares = [metrics.measure, _handle_errors, *([self._authenticate] if self._users else []), self._guard]
         app = web.Application(middlewares=middlewares, client_max_size=MANIFEST_BYTES_MAX + 1)
         name = "/v2/{name:.+}"
-        get, post, put, patch, delete = web.get, web.post, web.put, web.patch, web.delete
+        get = web.get
+        post = web.post
+        put = web.put
+        patch = web.patch
+        delete = web.delete
         app.add_routes(
             [
                 get("/metrics", metrics.page),
@@ -121,7 +125,8 @@ class Registry:
 
     async def get_blob(self, request: web.Request) -> web.StreamResponse:
         """end-2: GET and HEAD of a blob or a range of it."""
-        digest, repository = _digest(request.match_info["digest"]), self._repository(request)
+        digest = _digest(request.match_info["digest"])
+        repository = self._repository(request)
         headers = {"Docker-Content-Digest": str(digest), **_OCTETS}
         if not repository.has_blob(digest):
             return await self._mirrored_blob(request, repository, digest, headers)
@@ -251,7 +256,8 @@ class Registry:
 
     async def get_manifest(self, request: web.Request) -> web.Response:
         """end-3: GET and HEAD of a manifest by tag or digest."""
-        repository, reference = self._repository(request), request.match_info["reference"]
+        repository = self._repository(request)
+        reference = request.match_info["reference"]
         if self._mirror is not None and (is_tag(reference) or _digest(reference)):
             await self._mirror.refresh(repository, reference)
         digest = repository.resolve(reference)
@@ -261,7 +267,8 @@ class Registry:
 
     async def put_manifest(self, request: web.Request) -> web.Response:
         """end-7a, end-7b: store a manifest. Its subject may be missing, but all else that it refers to must exist."""
-        repository, reference = self._repository(request), request.match_info["reference"]
+        repository = self._repository(request)
+        reference = request.match_info["reference"]
         data = await _read_bounded(request)
         manifest = read_manifest(data, request.content_type if "Content-Type" in request.headers else "")
         expected = None if is_tag(reference) else _digest(reference)
@@ -293,7 +300,8 @@ class Registry:
 
     async def delete_manifest(self, request: web.Request) -> web.Response:
         """end-9: delete a tag, or a manifest with its tags."""
-        repository, reference = self._repository(request), request.match_info["reference"]
+        repository = self._repository(request)
+        reference = request.match_info["reference"]
         async with self._repositories.locks(repository.name):
             digest = repository.resolve(reference)
             if is_tag(reference):
@@ -315,7 +323,8 @@ class Registry:
 
     async def list_referrers(self, request: web.Request) -> web.Response:
         """end-12a, end-12b: list the referrers of a manifest, all or those of one artifact type."""
-        repository, artifact_type = self._repository(request), request.query.get("artifactType", "")
+        repository = self._repository(request)
+        artifact_type = request.query.get("artifactType", "")
         subject = _digest(request.match_info["digest"])
         descriptors = await asyncio.to_thread(
             lambda: [self._describe(repository, d) for d in repository.referrers(subject)]

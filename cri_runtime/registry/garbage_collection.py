@@ -70,7 +70,8 @@ class Collector:
                 except (ImageError, RegistryRefusal) as err:  # an unreadable manifest may refer to any of the blobs
                     log.error("repository not collected", extra={"repository": repository.name, "cause": str(err)})
                     continue
-                manifests, links = manifests + removed[0], links + removed[1]
+                manifests = manifests + removed[0]
+                links = links + removed[1]
             freed = await in_thread(sweep)
         self._manifests.clear()
         collected = CollectionResult(manifests, links, freed)

@@ -38,7 +38,9 @@ class RegistryMetrics:
         name = HANDLERS.get(getattr(request.match_info.handler, "__name__", ""))
         if name is None:
             return await handler(request)
-        start, method, status = time.perf_counter(), request.method.lower(), 500
+        start = time.perf_counter()
+        method = request.method.lower()
+        status = 500
         self._in_flight[name] += 1
         try:
             response = await handler(request)

@@ -60,7 +60,8 @@ class Download:
     async def end(self, failure: BaseException | None) -> None:
         """Notify the readers that the download has finished or failed."""
         async with self._progress:
-            self.ended, self.failure = True, failure
+            self.ended = True
+            self.failure = failure
             self._progress.notify_all()
         self.release()
 
@@ -179,7 +180,8 @@ class Mirror:
 
     async def _fetch(self, repository: Repository, digest: Digest) -> None:
         """Fetch a blob. If that fails, its readers get the error, and the mirror continues."""
-        started, failure = self._downloads[repository.name, digest], None
+        started = self._downloads[repository.name, digest]
+        failure = None
         try:
             await self._fetch_into(repository, digest, started)
         except (ImageError, aiohttp.ClientError, TimeoutError, OSError) as err:

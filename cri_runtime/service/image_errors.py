@@ -63,7 +63,8 @@ def _translate(handler: F, cri: bool) -> F:
         except (errors.ImageError, OSError) as err:
             code, text = status_of(err)
             if cri and isinstance(err, errors.RegistryUnavailable):
-                code, text = grpc.StatusCode.UNKNOWN, _UNAVAILABLE_PREFIX + text
+                code = grpc.StatusCode.UNKNOWN
+                text = _UNAVAILABLE_PREFIX + text
             context.set_trailing_metadata(((ERROR_KEY, type(err).__name__),))
             await context.abort(code, text)
 

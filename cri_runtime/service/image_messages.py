@@ -121,7 +121,8 @@ def narrow_names(image: pb.Image, text: str) -> pb.Image | None:
     def matches(name: str) -> bool:
         return name == str(reference) if exact else parse(name).name == reference.name
 
-    tags, digests = [*filter(matches, image.repo_tags)], [*filter(matches, image.repo_digests)]
+    tags = [*filter(matches, image.repo_tags)]
+    digests = [*filter(matches, image.repo_digests)]
     if not tags and not digests:
         return None
     narrowed = pb.Image()

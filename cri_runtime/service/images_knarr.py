@@ -80,7 +80,8 @@ class Images(images_pb2_grpc.ImagesServicer):
             body = self._store.blobs.read(artifact.manifest.digest)
             return pb.InspectResponse(image=artifact_message(artifact), manifest=body)
         image = self._store.get(request.image)
-        config, manifest = self._store.blobs.read(image.id), self._store.blobs.read(image.manifest.digest)
+        config = self._store.blobs.read(image.id)
+        manifest = self._store.blobs.read(image.manifest.digest)
         top = self._store.top(request.image, image.manifest)
         return pb.InspectResponse(
             image=image_message(self._store, image),
@@ -98,7 +99,8 @@ class Images(images_pb2_grpc.ImagesServicer):
         image = self._store.get(request.image)
         entries = list(history_messages(self._store, image))
         for other in self._store.images():  # an image with the beginning of this history is an ancestor
-            steps, layers = other.config.history, other.config.diff_ids
+            steps = other.config.history
+            layers = other.config.diff_ids
             if steps and (steps, layers) == (image.config.history[: len(steps)], image.config.diff_ids[: len(layers)]):
                 entries[len(steps) - 1].id = other.id
         if entries:
@@ -123,7 +125,8 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def Prune(self, request: pb.PruneRequest, context: grpc.aio.ServicerContext) -> pb.PruneResponse:
         """Remove nameless or unused images, the build cache, and unreferenced content."""
-        mounts, entries = 0, frozenset(request.cache_entries)
+        mounts = 0
+        entries = frozenset(request.cache_entries)
         if entries or not request.images:
             await in_thread(self._builder.cache.clear, entries)
             mounts = await in_thread(self._builder.cache_mounts.clear, entries)
@@ -248,7 +251,8 @@ class Images(images_pb2_grpc.ImagesServicer):
             raise ImageInputError("this runtime serves images only: it cannot open shells")
 
         async def on_error(open_shell: OpenShell) -> None:
-            shell, taken = await open_shell(), asyncio.Event()
+            shell = await open_shell()
+            taken = asyncio.Event()
 
             async def opener() -> Shell:
                 taken.set()
@@ -319,7 +323,8 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def Commit(self, request: pb.CommitRequest, context: grpc.aio.ServicerContext) -> pb.Image:
         """Create an image from the changes of a container."""
-        upper, new = Path(request.upper), to_new_image(request.image)
+        upper = Path(request.upper)
+        new = to_new_image(request.image)
         if not upper.is_absolute():
             raise ImageInputError("upper must be the absolute path of a container's upper directory")
         swap = IdSwap(request.swapped_uid, request.swapped_gid)
@@ -332,7 +337,8 @@ class Images(images_pb2_grpc.ImagesServicer):
         first = await anext(aiter(requests), pb.ImportRequest())
         if first.WhichOneof("message") != "start":
             raise ImageInputError("the first message of Import must be start")
-        start, blobs = first.start, self._store.blobs
+        start = first.start
+        blobs = self._store.blobs
         scratch = blobs.scratch()
         try:
             await _spool(scratch, (message.archive async for message in requests))

@@ -25,7 +25,8 @@ class PodsService(PodsServicer):
     """``knarr.pods.v1.Pods``, see pods.proto."""
 
     def __init__(self, runtime: RuntimeState, sandboxes: Sandboxes) -> None:
-        self._runtime, self._sandboxes = runtime, sandboxes
+        self._runtime = runtime
+        self._sandboxes = sandboxes
 
     @translate_errors
     async def SetNetwork(

@@ -74,7 +74,8 @@ def container_item(record: ContainerRecord) -> cri.Container:
 
 def container_status(record: ContainerRecord) -> cri.ContainerStatus:
     """ContainerStatus.status."""
-    config, status = record.message, record.status
+    config = record.message
+    status = record.status
     message = cri.ContainerStatus(
         id=record.id,
         metadata=config.metadata,

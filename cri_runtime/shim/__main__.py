@@ -23,7 +23,8 @@ def serve_older_supervisor(request: "Message") -> None:
     That supervisor adds the volumes itself, and passes its descriptors after the status socket.
     """
     spec = spawn.read_spec(request["directory"], request.get("process"), request.get("tty", False))
-    fds, first = init.InitDescriptors((), REPORT_FD), REPORT_FD + 1
+    fds = init.InitDescriptors((), REPORT_FD)
+    first = REPORT_FD + 1
     fds.users = first if spec["userns"] else -1
     if "process" in request:
         fds.container = fds.processes = first

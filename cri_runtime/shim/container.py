@@ -118,7 +118,8 @@ class Container:
         assert process is not None
         if self.spec["log_path"]:
             self._log = LogFile(self.spec["log_path"], *self.spec.get("log_limits", ()))
-        self.terminal, self._warnings = process.terminal, process.warnings
+        self.terminal = process.terminal
+        self._warnings = process.warnings
         set_size(self.terminal, size)
         ends = tuple(process.ends)
         if self.terminal >= 0:
@@ -236,7 +237,8 @@ class Container:
         on_started: "Callable[[Message], None]",
         on_exited: "Callable[[Message], None]",
     ) -> None:
-        self._on_started, self.on_exited = on_started, on_exited
+        self._on_started = on_started
+        self.on_exited = on_exited
         self.stdin = ends[0]
         for name, fd in zip(("stdout", "stderr"), ends[1:], strict=False):
             if fd >= 0:

@@ -27,7 +27,9 @@ class Exec:
         send: "Callable[..., None]",
         terminal: tuple[int, ...],
     ) -> None:
-        self.name, self._seq, self._send = request["exec"], request["seq"], send
+        self.name = request["exec"]
+        self._seq = request["seq"]
+        self._send = send
         self.stays = request.get("stays", False)
         self._first, sock = started
         self._terminal = terminal

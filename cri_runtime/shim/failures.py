@@ -16,7 +16,10 @@ class Failure(Exception):
 
     def __init__(self, step: str, errno: int, path: str, text: str) -> None:
         super().__init__(f"{step}: {text}" + (f": {path}" if path else ""))
-        self.step, self.errno, self.path, self.text = step, errno, path, text
+        self.step = step
+        self.errno = errno
+        self.path = path
+        self.text = text
 
     def to_dict(self) -> "Message":
         """The form that is sent."""
@@ -42,11 +45,13 @@ class Steps:
     """Tracks the current step, so that the code that catches a failure can name it."""
 
     def __init__(self) -> None:
-        self.current, self._path = "begin", ""
+        self.current = "begin"
+        self._path = ""
 
     def __call__(self, name: str, path: str = "") -> None:
         """Begin step ``name``, which is about ``path`` in the container, if it has one."""
-        self.current, self._path = name, path
+        self.current = name
+        self._path = path
 
     def failure(self, err: BaseException) -> Failure:
         """Convert ``err``, which aborted the current step, to a failure."""

@@ -115,7 +115,8 @@ class IdEmulator:
         else:
             call.respond()
         if tracee and after != before:  # only now, since a call that a signal has canceled comes again
-            tracee.emulated, tracee.calls_left = after, CALLS_MAX
+            tracee.emulated = after
+            tracee.calls_left = CALLS_MAX
 
     def _credentials(self, tid: int) -> "Credentials | None":
         """The emulated IDs. None if the thread is gone, or has made a user namespace of its own."""

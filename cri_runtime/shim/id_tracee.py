@@ -23,7 +23,9 @@ class Tracee:
     """A traced thread. ``emulated`` is what it has requested, and ``actual`` what the kernel would report to it."""
 
     def __init__(self, tid: int, emulated: Credentials, actual: Credentials) -> None:
-        self._tid, self.emulated, self.actual = tid, emulated, actual
+        self._tid = tid
+        self.emulated = emulated
+        self.actual = actual
         self.calls_left = CALLS_MAX
         self._may_switch = actual.users[REAL] == 0
         self._steps = self._follow()
@@ -32,7 +34,8 @@ class Tracee:
         """The thread or process that this one has created."""
         child = Tracee(tid, self.emulated, self.actual)
         # A switch that has failed is not repeated: by now, the program's own seccomp filter may kill it for that call.
-        child.calls_left, child._may_switch = self.calls_left, self._may_switch
+        child.calls_left = self.calls_left
+        child._may_switch = self._may_switch
         return child
 
     def after_exec(self, tid: int) -> "Tracee":

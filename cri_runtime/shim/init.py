@@ -44,7 +44,8 @@ class InitDescriptors:
     """The descriptors that the supervisor opens for a new process; -1 for those that it does not need."""
 
     def __init__(self, streams: "Sequence[int]", status: int) -> None:
-        self.streams, self.status = streams, status
+        self.streams = streams
+        self.status = status
         self.container = -1
         """For an exec: the pidfd of the container's first process."""
         self.processes = -1
@@ -61,7 +62,8 @@ class InitDescriptors:
 
 def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     """Become the container ``spec``, and execute its program. Raises OSError; ``step`` then names what failed."""
-    process, is_exec = spec["process"], fds.container >= 0
+    process = spec["process"]
+    is_exec = fds.container >= 0
     _detach_from_supervisor(fds)
     proc_self = os.open("/proc/self", O_PATH) if PRIVILEGES.has_one_id else -1
 
@@ -164,7 +166,8 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
 
 def main(spec: "Spec", fds: InitDescriptors) -> None:
     """Call :func:`run` in a new process, and report its failure. Never returns."""
-    step, code = Steps(), errno.EINVAL
+    step = Steps()
+    code = errno.EINVAL
     try:
         run(spec, fds, step)
     except BaseException as err:
@@ -284,7 +287,9 @@ def _execute_reaper(reaper_fd: int, args: list[str]) -> None:
 
 def _execute(process: "Process", step: Steps) -> None:
     """Execute the container's program. If that fails, raise the first error other than "not found"."""
-    name, environment, failures = process["args"][0], environment_of(process), []
+    name = process["args"][0]
+    environment = environment_of(process)
+    failures = []
     for path in candidate_paths(process):
         step(EXEC, path)
         try:
@@ -303,7 +308,8 @@ def environment_of(process: "Process") -> dict[str, str]:
 
 def candidate_paths(process: "Process") -> list[str]:
     """Where the program may be: in each directory of PATH, unless its name has a slash. Pure."""
-    name, path = process["args"][0], environment_of(process).get("PATH") or PATH
+    name = process["args"][0]
+    path = environment_of(process).get("PATH") or PATH
     return [name] if "/" in name else [f"{directory or '.'}/{name}" for directory in path.split(":")]
 
 

@@ -49,7 +49,10 @@ class Interceptions:
         prepare: "Callable[[str, Lease | None], Container]",
         send: "Callable[[Message], None]",
     ) -> None:
-        self._loop, self._containers, self._prepare, self._send = loop, containers, prepare, send
+        self._loop = loop
+        self._containers = containers
+        self._prepare = prepare
+        self._send = send
         self._leases: dict[str, Lease] = {}
         self._kill_at: dict[Container, float] = {}
 
@@ -124,7 +127,8 @@ class Interceptions:
 
 def _request_stop(container: Container) -> float:
     """Send the stop signal, and return the grace period. Its hooks run neither now nor when it starts again."""
-    stop, pid = container.spec["stop"], container.pid
+    stop = container.spec["stop"]
+    pid = container.pid
     try:
         container.thaw()
         kill(pid, number=stop["signal"])

@@ -25,7 +25,8 @@ class Lease:
 
     def __init__(self, terms: "Message") -> None:
         """Raises Failure, OSError."""
-        self.holder_pid, self.description = terms["holder"][0], terms["description"]
+        self.holder_pid = terms["holder"][0]
+        self.description = terms["description"]
         self._route_localnet = "" if terms["host_network"] else _read_sysctl(ROUTE_LOCALNET)
         with open_process(*terms["holder"]) as holder, open_process(*terms["program"]):
             self._namespace = _open_own_namespace(terms["program"][0], self.holder_pid)

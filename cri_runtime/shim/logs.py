@@ -61,7 +61,8 @@ class LogFile:
         """``bytes_max``: rotate the log rather than exceed this size, and keep ``files_max`` files, as ``path.1`` and
         so on. 0: the log grows until another process rotates it and requests :meth:`reopen`."""
         self._path = path
-        self._bytes_max, self._files_max = bytes_max, files_max
+        self._bytes_max = bytes_max
+        self._files_max = files_max
         self.dropped_bytes = 0
         self._fd = self._open()
 

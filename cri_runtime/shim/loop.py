@@ -30,12 +30,14 @@ class Loop:
 
     def repeat(self, interval_s: float, tick: Callable[[], None]) -> None:
         """From now on, call ``tick()`` after all events, and at least every ``interval_s``."""
-        self._interval_s, self._tick = interval_s, tick
+        self._interval_s = interval_s
+        self._tick = tick
 
     def stop_repeating(self, tick: Callable[[], None]) -> None:
         """Undo :meth:`repeat`, unless another function has replaced ``tick``."""
         if self._tick == tick:
-            self._interval_s, self._tick = None, lambda: None
+            self._interval_s = None
+            self._tick = lambda: None
 
     def watch(self, fd: int, callback: Callable[..., object], events: int = READ) -> None:
         """Call ``callback()`` whenever ``fd`` has any of ``events``; a second call changes both."""
@@ -71,8 +73,10 @@ class Channel:
         on_message: "Callable[[Message, list[int]], None]",
         on_end: Callable[[], None],
     ) -> None:
-        self._loop, self._sock = loop, sock
-        self._on_message, self._on_end = on_message, on_end
+        self._loop = loop
+        self._sock = sock
+        self._on_message = on_message
+        self._on_end = on_end
         self._reader = messages.Reader(sock)
         self._queue: list[tuple[memoryview, tuple[int, ...]]] = []
         self._queued_bytes = 0

@@ -96,7 +96,8 @@ class Reader:
     """
 
     def __init__(self, sock: socket.socket, chunk: int = READ_BYTES, ancillary: int = ANCILLARY_BYTES) -> None:
-        self._sock, self._sizes = sock, (chunk, ancillary)
+        self._sock = sock
+        self._sizes = (chunk, ancillary)
         self._buffer = bytearray()
         self._fds: list[int] = []
         self.sender = -1

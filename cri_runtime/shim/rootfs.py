@@ -100,7 +100,9 @@ def _directory(root: int, name: str) -> Held:
 
 def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
     """Mount the overlay on its own upper directory: any other mount point would have to be created and removed."""
-    lower, upper, work = spec["lower"], spec["upper"], spec["work"]
+    lower = spec["lower"]
+    upper = spec["upper"]
+    work = spec["work"]
     if user_namespace >= 0:
         step("map the ids of the image's files")
         lower = map_ids(lower, f"{work}-lower", user_namespace)

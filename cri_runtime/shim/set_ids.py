@@ -16,7 +16,9 @@ class Credentials:
     """The IDs of a thread, and whether it has set PR_SET_KEEPCAPS. Methods return new objects."""
 
     def __init__(self, users: Ids, groups: Ids, keeps_capabilities: bool = False) -> None:
-        self.users, self.groups, self.keeps_capabilities = users, groups, keeps_capabilities
+        self.users = users
+        self.groups = groups
+        self.keeps_capabilities = keeps_capabilities
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Credentials) and vars(self) == vars(other)

@@ -90,7 +90,8 @@ class InitProcess:
         # Fails unless it is a child: another process may have sent BORN.
         os.waitid(os.P_PID, child_pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         os.close(self.pidfd)
-        self.pid, self.pidfd = child_pid, -1
+        self.pid = child_pid
+        self.pidfd = -1
         self.pidfd = compat.pidfd_open(child_pid)
 
     def _receive(self) -> "Message":
@@ -178,7 +179,8 @@ def spawn_init(
     ``others``: for a container that joins an existing process namespace, that namespace and its ``/proc``.
     ``emulator``: see :class:`init.InitDescriptors`. Raises Failure.
     """
-    step, process = Steps(), InitProcess()
+    step = Steps()
+    process = InitProcess()
     streams: list[int] = []
     fds = init.InitDescriptors(streams, process.child_socket.fileno())
     fds.users, fds.processes = user_namespace, others[0] if others else -1

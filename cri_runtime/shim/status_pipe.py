@@ -26,7 +26,9 @@ class StatusPipe:
     def __init__(self, loop: Loop, sock: socket.socket, on_end: Callable[[], None]) -> None:
         self.error: dict[str, str] | None = None
         self.child_pid = -1
-        self._loop, self._socket, self._on_end = loop, sock, on_end
+        self._loop = loop
+        self._socket = sock
+        self._on_end = on_end
         self._reader = messages.Reader(sock, ancillary=messages.CREDENTIALS_BYTES)
         sock.setblocking(False)
         loop.watch(sock.fileno(), self.read_reports)

@@ -21,7 +21,9 @@ class Output:
     def __init__(self, loop: Loop, framer: Framer, fd: int, log: "LogFile | None", keep: bool = False) -> None:
         """``keep``: the first client to attach also gets the output before that, unless that exceeds
         ATTACH_BACKLOG_BYTES or the client is patient."""
-        self._loop, self._fd, self._log = loop, fd, log
+        self._loop = loop
+        self._fd = fd
+        self._log = log
         self._framer = framer
         self._missed: bytearray | None = bytearray() if keep else None
         self._attached: list[int] = []
@@ -120,7 +122,8 @@ class Output:
             return
         self._loop.forget(self._fd)
         os.close(self._fd)
-        self._fd, self._missed = -1, None
+        self._fd = -1
+        self._missed = None
         if self._log:
             tail = self._framer.finish(timestamp(time.time_ns()))
             if tail:

@@ -93,7 +93,8 @@ class Supervisor:
     """
 
     def __init__(self, host_namespaces: HostNamespaces, empty_root: int) -> None:
-        self._host_namespaces, self._empty_root = host_namespaces, empty_root
+        self._host_namespaces = host_namespaces
+        self._empty_root = empty_root
         self._state = ""
         self._loop = Loop()
         self._emulator = IdEmulator(self._loop)
@@ -273,7 +274,8 @@ class Supervisor:
         return container
 
     def _do_start(self, request: "Message", outputs: list[int]) -> None:
-        name, seq = request["container"], request["seq"]
+        name = request["container"]
+        seq = request["seq"]
 
         # These callbacks do not refer to the container, which refers to them: its memory is freed at once.
         def on_started(response: "Message") -> None:
@@ -328,7 +330,8 @@ class Supervisor:
             if request["tty"]:
                 master, slave = container.open_terminal()
                 fds.append(slave)
-                terminal, streams = (master,), (slave,) * 3
+                terminal = (master,)
+                streams = (slave,) * 3
                 set_size(master, request.get("size"))
             started = container.spawn(request["process"], streams, request["tty"])
         except BaseException:

@@ -42,7 +42,9 @@ class Termination:
         self._container = container
         default: Stop = {"name": "", "signal": signal.SIGTERM, "plan": {"grace_s": stop_plan.DEFAULT_GRACE_S}}
         stop = container.spec.get("stop") or default  # absent if an earlier release created the container
-        self.name, self._signal, self._plan = stop["name"], stop["signal"], stop["plan"]
+        self.name = stop["name"]
+        self._signal = stop["signal"]
+        self._plan = stop["plan"]
         self._grace_s = min(self._plan["grace_s"], stop_plan.TIMEOUT_S)
         self._started_at = time.monotonic()
         self._kill_at: float | None = None
@@ -61,7 +63,8 @@ class Termination:
 
     def advance(self, running: set[str]) -> None:
         """Take the next step, if it is due. ``running``: the names of the containers that have not exited."""
-        now, pid = time.monotonic(), self._container.pid
+        now = time.monotonic()
+        pid = self._container.pid
         if self._kill_at is None:
             elapsed_s = now - self._started_at
             if elapsed_s < self._grace_s and (self._is_hook_running() or running & set(self._plan.get("after", ()))):

@@ -144,7 +144,8 @@ class ProcMount(Tree):
     target = "/proc"
 
     def __init__(self, path: str, namespace: int) -> None:
-        self._path, self._namespace = path, namespace
+        self._path = path
+        self._namespace = namespace
 
     def prepare(self, user_namespace: int) -> None:
         """Copy the mount. Raises OSError."""
@@ -211,8 +212,12 @@ class Bind(Tree):
         idmap: bool = False,
         recursive: bool = True,
     ) -> None:
-        self.idmap, self.recursive = idmap, recursive
-        self.source, self.target, self.readonly, self.propagation = source, target, readonly, propagation
+        self.idmap = idmap
+        self.recursive = recursive
+        self.source = source
+        self.target = target
+        self.readonly = readonly
+        self.propagation = propagation
 
     def describe(self) -> str:
         """The name of this step in an error message."""
@@ -252,7 +257,10 @@ class ImageVolume(Tree):
     """The layers of an image, or ``sub_path`` in them, mounted read-only on a path of the container."""
 
     def __init__(self, lower: list[str], sub_path: str, scratch: str, target: str) -> None:
-        self.lower, self.sub_path, self.scratch, self.target = lower, sub_path, scratch, target
+        self.lower = lower
+        self.sub_path = sub_path
+        self.scratch = scratch
+        self.target = target
         self.user_namespace = -1
 
     def prepare(self, user_namespace: int) -> None:
@@ -301,7 +309,8 @@ class Volume(Tree):
     even when the rest of that is read-only."""
 
     def __init__(self, target: str, owner: "UserNamespace | None") -> None:
-        self.target, self.owner = target, owner
+        self.target = target
+        self.owner = owner
 
     def describe(self) -> str:
         """The name of this step in an error message."""
@@ -310,7 +319,8 @@ class Volume(Tree):
     def execute(self, root: int) -> None:
         """Mount the path on itself beneath ``root``. Raises OSError."""
         with Held(ensure(root, self.target)) as place:
-            st, top = os.stat(place), os.stat(root)
+            st = os.stat(place)
+            top = os.stat(root)
             if st.st_dev != top.st_dev or os.path.samestat(st, top):
                 return  # the path is on another mount, such as /sys, or is the root itself
             if self.owner and st.st_uid == 0:  # new, and created by the node's root user
@@ -357,7 +367,8 @@ def _depth(volume: Tree) -> int:
 def _from_spec(row: "Mount") -> Tree:
     if "lower" in row:
         return ImageVolume(row["lower"], row["sub_path"], row["source"], row["target"])
-    idmap, recursive = row.get("idmap", False), row.get("recursive", True)
+    idmap = row.get("idmap", False)
+    recursive = row.get("recursive", True)
     return Bind(row["source"], row["target"], row["readonly"], row["propagation"], idmap, recursive)
 
 

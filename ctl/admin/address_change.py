@@ -43,7 +43,8 @@ def stop_outdated_components(cluster: LocalCluster, report: Reporter) -> None:
 
     Raises LocalClusterError before it stops any, if the host has no address or other settings also differ.
     """
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     if not addresses.is_local(settings.node_ip):
         raise LocalClusterError(
             f"this host has lost its address {settings.node_ip}, and {settings.card} has no other: connect that "

@@ -120,7 +120,8 @@ def _write(context: Context, settings: Settings, file: Path, name: Path) -> None
 def _write_archive(context: Context, settings: Settings, file: Path, scratch: Path, is_stopped: bool = False) -> None:
     """Write the objects, keys and settings. ``is_stopped``: read the files of the built-in store."""
     layout = context.layout
-    cluster, snapshot = LocalCluster(layout, settings), scratch / STORE
+    cluster = LocalCluster(layout, settings)
+    snapshot = scratch / STORE
     if settings.store:
         _save_objects(cluster, snapshot, scratch)
     elif is_stopped:
@@ -187,7 +188,8 @@ def _check_destination(layout: Layout, partial: Path, name: Path) -> None:
 
 def _check_cluster(cluster: LocalCluster) -> None:
     """Raise CtlError if the cluster cannot be read, or would not start again. Raises OSError."""
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     resolve_settings(layout)
     if settings.control_plane.is_upstream_here and _is_up(_running(cluster)):
         try:

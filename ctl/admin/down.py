@@ -78,7 +78,8 @@ def down(
         timeout_s = TIMEOUT_S
     context.note_other_state_dir()
     discard_staged(layout)
-    stopped, lost = False, _containers_and_volumes(layout) if purge else ""
+    stopped = False
+    lost = _containers_and_volumes(layout) if purge else ""
     operation = unfinished.PURGE if purge else unfinished.DOWN
     with ExitStack() as stack:
         if layout.settings.exists():
@@ -237,7 +238,8 @@ def _sweep(cluster: LocalCluster) -> None:
 async def _stop_all(
     cluster: LocalCluster, running: list[_Running], report: Reporter, keep: bool, timeout_s: float
 ) -> None:
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     by_name = {entry.component.name: entry for entry in running}
     all_nodes = nodes(settings)
     for name in (*(node.kubelet for node in all_nodes), *STOP_BEFORE_PODS):
@@ -274,7 +276,8 @@ async def _stop_workloads(cluster: LocalCluster, report: Reporter, timeout_s: fl
     from knarr.ctl.local.host import pod_shutdown
     from knarr.ctl.local.host.external_runtime import OWNER
 
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     stops: dict[str, pod_shutdown.Stop] = {}
     async with AsyncExitStack() as stack:
         if settings.runtime and layout.foreign_socket.is_symlink():

@@ -84,11 +84,13 @@ def join(
 
     A failed join is rolled back. 'ctl leave' undoes a join; 'ctl up' starts the node again after 'ctl down'.
     """
-    started, layout = time.monotonic(), context.layout
+    started = time.monotonic()
+    layout = context.layout
     before: Settings | None = None
     if layout.settings.exists():
         before = read_settings(layout)
-        node_name, port_offset = node_name or before.node_name, port_offset or before.port_offset
+        node_name = node_name or before.node_name
+        port_offset = port_offset or before.port_offset
     if before and not (again and (before.joined or before.members)):
         raise LocalClusterError(_already_joined_message(before))
     if (parsed := jointokens.parse(token)) is None:

@@ -124,7 +124,8 @@ def _put_back_store(layout: Layout) -> None:
 
 def _force_new_cluster(cluster: LocalCluster) -> Settings:
     """Replace the stopped member by a single-member store with the same data. Raises StorageError, OSError."""
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     is_restored = settings.restored or not settings.is_founding_host
     changed = replace(settings, members=_own_member(settings), restored=is_restored)
     with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
@@ -147,7 +148,8 @@ def _remove_keys(layout: Layout) -> None:
 
 async def _delete_other_nodes(cluster: LocalCluster, new_keys: bool) -> list[str]:
     """Delete the nodes that cannot continue, and return their names. With ``new_keys``, also the join tokens."""
-    local_nodes, dropped = {node.name for node in nodes(cluster.settings)}, []
+    local_nodes = {node.name for node in nodes(cluster.settings)}
+    dropped = []
     async with client_of(cluster) as client:
         if new_keys:
             tokens = await client.list(core.Secret, jointokens.NAMESPACE, field_selector=f"type={jointokens.TYPE}")

@@ -215,9 +215,12 @@ def _supervisor_row(cluster: LocalCluster) -> tuple[str, ...]:
 def _cells(
     component: Component, status: str, process: processes.Process | None, history: Mapping[str, Any]
 ) -> tuple[str, ...]:
-    pid, uptime, memory = "-", "-", "-"
+    pid = "-"
+    uptime = "-"
+    memory = "-"
     if process is not None:
-        pid, uptime = str(process.pid), human_duration(process.uptime_s())
+        pid = str(process.pid)
+        uptime = human_duration(process.uptime_s())
         memory = f"{process.memory_bytes() / (1 << 20):.1f}Mi"
     return (component.name, status, pid, uptime, memory, component.address, *restart_cells(history, time.time()))
 

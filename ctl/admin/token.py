@@ -127,7 +127,8 @@ async def _ensure(client: Client, desired: Data) -> None:
 async def list_(context: Context, client: Client) -> None:
     """List the tokens that are valid."""
     page = await client.list(core.Secret, jointokens.NAMESPACE, field_selector=f"type={jointokens.TYPE}")
-    now, rows = time.time(), []
+    now = time.time()
+    rows = []
     for secret in page.items:
         if token := jointokens.token_of(secret, "authentication", now):
             expiry = jointokens.expires_at(secret)

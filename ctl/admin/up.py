@@ -240,7 +240,8 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
 
     Returns False if everything was up already. Raises LocalClusterError, and then leaves what ran before unchanged.
     """
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     if settings.wireguard and layout.rootless.exists():
         raise LocalClusterError("a rootless host cannot encrypt traffic: use root here, or a cluster without --encrypt")
     if settings.wireguard:
@@ -300,7 +301,8 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
 
 def _ensure_keys(cluster: LocalCluster, report: Reporter, overdue: Set[Path], is_starting: bool) -> None:
     """Create or renew certificates and keys. ``overdue``: the files that were due for renewal. Raises OSError."""
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     if not settings.joined:  # otherwise the joined cluster has signed the certificates
         ensure_pki(layout.pki, settings)
     link_local_ca(layout)
@@ -343,7 +345,8 @@ def write_configs(cluster: LocalCluster) -> None:
 
     Also write kubectl's config if the HTTP API is served.
     """
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     _write_config(layout, layout.config, settings.api_server)
     if settings.rest:
         extensions = extension(settings.grpc_server, layout.state_dir)
@@ -369,7 +372,8 @@ def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] 
 
 
 async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Component]) -> None:
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     started_at = int(time.time())
     await restart_components(cluster, old, report)
     renewed = [component.name for component in old]

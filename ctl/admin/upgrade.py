@@ -57,7 +57,8 @@ def upgrade(
     again to continue. On a host that runs only containers, only the runtime is replaced. At the end, the changes that
     may affect you are listed.
     """
-    started, layout = time.monotonic(), context.layout
+    started = time.monotonic()
+    layout = context.layout
     if stale := stale_code_error():
         raise LocalClusterError(stale)
     read_settings(layout)  # reports that there is no cluster

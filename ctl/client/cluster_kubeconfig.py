@@ -104,7 +104,8 @@ def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, C
     free = names["clusters"] if not names["contexts"] and names["clusters"] not in entries(config, "contexts") else ""
     free = free or free_name(names_of(layout), config, others)
     names = {section: key or free for section, key in names.items()}
-    old, current = entries(config, "contexts").get(names["contexts"], {}), str(config.get("current-context") or "")
+    old = entries(config, "contexts").get(names["contexts"], {})
+    current = str(config.get("current-context") or "")
     context = {**old, **new_entries["contexts"], "cluster": names["clusters"], "user": names["users"]}
     context["namespace"] = old.get("namespace") or context["namespace"]
     for key, value in (("apiVersion", "v1"), ("kind", "Config")):
@@ -297,7 +298,8 @@ def update_certificates(layout: Layout) -> Iterator[str]:
                 tls = layout.tls(f"user-{user}") if user else layout.admin_tls()
                 for key, path in zip(EMBEDDED, (tls.ca, tls.cert, tls.key), strict=True):
                     if key in entry and path in current and entry[key] != current[path]:
-                        entry[key], is_changed = current[path], True
+                        entry[key] = current[path]
+                        is_changed = True
         return is_changed
 
     def edit(config: Config) -> None:
@@ -377,7 +379,8 @@ def _as_user(uid: int) -> Iterator[None]:
         yield
         return
     try:
-        user, groups = pwd.getpwuid(uid), os.getgroups()
+        user = pwd.getpwuid(uid)
+        groups = os.getgroups()
     except KeyError:
         raise CtlError(f"its user {uid} no longer exists") from None
     try:

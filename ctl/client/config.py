@@ -70,8 +70,10 @@ def target_of(context: "GlobalFlags") -> "Target":
         ) from err
     except (ValueError, OSError) as err:
         raise NoCluster(f"the config {path} cannot be used: {err}") from err
-    server, login = context.server or target.server, target.login
-    name, groups = context.act_as or target.act_as.name, context.act_as_groups or target.act_as.groups
+    server = context.server or target.server
+    login = target.login
+    name = context.act_as or target.act_as.name
+    groups = context.act_as_groups or target.act_as.groups
     return target._replace(
         server=server if login else server.removeprefix("https://"),
         namespace=context.namespace or target.namespace,

@@ -105,7 +105,8 @@ def _select(context: "GlobalFlags") -> Source:
         if not _is_local_cluster(context, source):
             raise CtlError("$KUBECONFIG and $KNARR_STATE_DIR select different clusters: unset one, or use --kubeconfig")
         return source
-    local, is_same_cluster = _select_local(context), False
+    local = _select_local(context)
+    is_same_cluster = False
     with suppress(CtlError, OSError, ValueError):
         source = _read_variable(context)
         is_same_cluster = _is_local_cluster(context, source)
@@ -130,7 +131,8 @@ def _select_from_variable(context: "GlobalFlags", has_pipe: bool) -> Source:
         remedy = f"choose with --context {source.name} or --state-dir {context.layout.state_dir}"
     else:
         error = UnusableContext(f'$KUBECONFIG has no context "{source.name}"', source)
-        reason, remedy = f'it has no context "{source.name}"', "unset it, or use --kubeconfig"
+        reason = f'it has no context "{source.name}"'
+        remedy = "unset it, or use --kubeconfig"
     if not has_pipe:
         with suppress(FileNotFoundError, ExternalClusterError):
             if (local := _select_local(context)).has_context:
@@ -203,7 +205,8 @@ def _with_warning(source: Source, reason: str, remedy: str) -> Source:
 def _identity(source: Source) -> tuple[object, ...]:
     """Where a command would act, and as whom. Raises ConfigError, OSError."""
     target = target_in(source.files[0], source.config, source.name)
-    login, access = target.login, target.tls or target.login
+    login = target.login
+    access = target.tls or target.login
     if login is not None:  # one config may embed the files that another names
         login = replace(login, ca=None, cert=None, key=None, directory=Path())
     return target.server, target.namespace, target.act_as, login, access and access.cert and read_file(access.cert)

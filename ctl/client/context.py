@@ -159,7 +159,8 @@ class Context(GlobalFlags):
         path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET
         if is_listening(path):  # avoids importing gRPC's health service and most of ctl.lab
             return f"unix://{path}"
-        is_elsewhere, is_used = self.note_other_state_dir(), self.layout.settings.exists()
+        is_elsewhere = self.note_other_state_dir()
+        is_used = self.layout.settings.exists()
         if is_listing and (is_elsewhere or not is_used):
             from knarr.ctl.lib.errors import Failure
             from knarr.ctl.lib.parsing import cli

@@ -21,7 +21,11 @@ class Access:
     """Server, credentials (PEM files) and namespace of the current context."""
 
     def __init__(self, server: str, cert: str, key: str, ca: str, namespace: str) -> None:
-        self.server, self.cert, self.key, self.ca, self.namespace = server, cert, key, ca, namespace
+        self.server = server
+        self.cert = cert
+        self.key = key
+        self.ca = ca
+        self.namespace = namespace
 
 
 def access_of(context: Context) -> Access | None:
@@ -32,7 +36,8 @@ def access_of(context: Context) -> Access | None:
     if context.context_name or context.server or context.act_as or context.act_as_groups:
         return None
     flags = vars(context)  # the raw strings: converting them to Paths would import pathlib
-    path, state_dir = flags.get("config"), flags.get("state_dir")
+    path = flags.get("config")
+    state_dir = flags.get("state_dir")
     if state_dir == "":
         return None
     from knarr.ctl.client.context import DEFAULT_STATE_DIR
@@ -95,8 +100,12 @@ def _entry(config: dict[str, Any], section: str, member: str, name: str) -> Any:
 class _ScannerOptions:
     """The settings for Python's JSON scanner: no conversions."""
 
-    strict, object_hook, object_pairs_hook = True, None, None
-    parse_float, parse_int, parse_constant = float, int, float
+    strict = True
+    object_hook = None
+    object_pairs_hook = None
+    parse_float = float
+    parse_int = int
+    parse_constant = float
 
 
 def _parse(text: str) -> Any:

@@ -29,8 +29,10 @@ COMMANDS = {
 """The commands whose time goes into imports, and that start no program which uses the terminal."""
 VARIABLE = "KNARR_WARM"
 """The value ``no`` makes every command run in its own process."""
-SOCKET, SUPERVISOR = "warm.sock", "supervisor.pid"
-ACCEPTED, INTERRUPT = b"+", b"!"
+SOCKET = "warm.sock"
+SUPERVISOR = "supervisor.pid"
+ACCEPTED = b"+"
+INTERRUPT = b"!"
 DESCRIPTORS_MAX = 253
 """The most that the kernel passes in one message."""
 START_VARIABLES = (

@@ -44,7 +44,8 @@ class Cursor:
         """The option whose value is being typed."""
         self.only_arguments = False
         """Whether only arguments can follow: after ``--``, or in a command line for another program."""
-        self.before, self.word = "", word
+        self.before = ""
+        self.word = word
         """For a word like ``--output=js``: the part up to ``=``, and the part that is being typed."""
 
 
@@ -70,7 +71,8 @@ def locate_cursor(root: Group, words: Sequence[str]) -> Cursor:
     if cursor.option is None and not cursor.only_arguments and word.startswith("--") and "=" in word:
         name, _, text = word.partition("=")
         cursor.option = find_option(cursor, name)
-        cursor.before, cursor.word = f"{name}=", text
+        cursor.before = f"{name}="
+        cursor.word = text
     return cursor
 
 
@@ -94,7 +96,8 @@ def _consume(cursor: Cursor, word: str) -> None:
 def _consume_option(cursor: Cursor, word: str) -> None:
     is_long = word.startswith("--")
     name = word.partition("=")[0] if is_long else word[:2]
-    option, text = find_option(cursor, name), word[len(name) :]
+    option = find_option(cursor, name)
+    text = word[len(name) :]
     if option is None:
         return
     if option.is_flag:
@@ -118,7 +121,8 @@ def load(cursor: Cursor) -> bool:
     """Import the command at the cursor. Returns False if it was already imported."""
     if not cursor.place:
         return False
-    cursor.command, cursor.place = cli.load(cursor.place), ""
+    cursor.command = cli.load(cursor.place)
+    cursor.place = ""
     cursor.parameters += cursor.command.parameters
     return True
 

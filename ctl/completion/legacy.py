@@ -18,7 +18,9 @@ VARIABLE = "_CTL_COMPLETE"
 
 def complete_legacy(root: Group, sections: "Sections") -> str:
     """The completions for the command line in the environment."""
-    shell, line, index = os.environ[VARIABLE].partition("_")[0], os.environ["COMP_WORDS"], os.environ["COMP_CWORD"]
+    shell = os.environ[VARIABLE].partition("_")[0]
+    line = os.environ["COMP_WORDS"]
+    index = os.environ["COMP_CWORD"]
     words = split(line)
     if shell != "fish":  # in fish, the line ends at the cursor
         words = [*words, ""][: int(index or 0) + 1]

@@ -47,7 +47,8 @@ def value_candidates(cursor: Cursor) -> Iterable[Candidate]:
 def _complete_option(cursor: Cursor) -> Iterable[Candidate]:
     option = cursor.option
     assert option is not None
-    text, metavar = str(option.attributes.get("help") or ""), str(option.attributes.get("metavar") or "")
+    text = str(option.attributes.get("help") or "")
+    metavar = str(option.attributes.get("metavar") or "")
     for name in option.names:
         if source := OPTIONS.get(name):
             return source(cursor)
@@ -76,7 +77,8 @@ def context_of(cursor: Cursor) -> Context:
     from knarr.ctl.client.context import Context
 
     options = {name: texts[-1] for name, texts in cursor.given.items()}
-    state_dir, config = options.get("state_dir") or os.environ.get("KNARR_STATE_DIR"), options.get("config")
+    state_dir = options.get("state_dir") or os.environ.get("KNARR_STATE_DIR")
+    config = options.get("config")
     return Context(
         config=Path(config).expanduser() if config else None,
         state_dir=Path(state_dir).expanduser() if state_dir else None,
@@ -280,7 +282,8 @@ def _directories(cursor: Cursor) -> Iterable[Candidate]:
     return [(":dirs", "")]
 
 
-RUNNING_CONTAINERS, ALL_CONTAINERS = node_containers(), node_containers("-a")
+RUNNING_CONTAINERS = node_containers()
+ALL_CONTAINERS = node_containers("-a")
 
 ARGUMENTS: dict[str, Source] = {
     **dict.fromkeys(("get", "describe", "delete", "edit", "patch", "label", "annotate", "wait"), objects()),

@@ -109,8 +109,12 @@ class _Attached:
         shown: Collection[str],
         exit_code_from: str | None,
     ) -> None:
-        self._session, self._project, self._creation = session, project, creation
-        self._logs, self._shown, self._exit_code_from = logs, shown, exit_code_from
+        self._session = session
+        self._project = project
+        self._creation = creation
+        self._logs = logs
+        self._shown = shown
+        self._exit_code_from = exit_code_from
         self._awaited = {*(creation.names or shown or project.services), *filter(None, [exit_code_from])}
 
     def run(self, steps: Up, aborts: Callable[[str, int], bool]) -> int:

@@ -23,7 +23,8 @@ def create_context(
     if name == "default" or not re.fullmatch("[a-zA-Z0-9][a-zA-Z0-9_.+-]+", name):
         raise CtlError(f'"{name}" is not a valid name: use two or more letters, digits or _.+-, and not "default"')
     context.note_other_state_dir()
-    file, socket = Path(context_file(name)), str(context.layout.engine_socket.absolute())
+    file = Path(context_file(name))
+    socket = str(context.layout.engine_socket.absolute())
     if not file.exists():
         endpoints = {"docker": {"Host": f"unix://{socket}", "SkipTLSVerify": False}}
         file.parent.mkdir(parents=True, exist_ok=True)

@@ -119,7 +119,8 @@ def show_documents(
     the errors after ``prefix``, and raise Failure(1) if there are any."""
     from knarr.ctl.lib.printing.go_template import render
 
-    documents, errors = [], []
+    documents = []
+    errors = []
     for name in names:
         try:
             documents.append(fetch(name))

@@ -73,7 +73,8 @@ def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, "
 
 def usage_row(before: "Stats", now: "Stats", full: bool = False) -> dict[str, str]:
     """Pure: a container's row from two samples, with docker's names for the fields."""
-    shown_id, memory = now["id"] if full else now["id"][:12], now["memory_stats"]
+    shown_id = now["id"] if full else now["id"][:12]
+    memory = now["memory_stats"]
     row = dict.fromkeys(COLUMNS, "--") | dict.fromkeys(("MemUsage", "NetIO", "BlockIO"), UNKNOWN)
     row |= {"ID": shown_id, "Container": shown_id, "Name": now["name"]}
     if not memory.get("limit"):  # it is not running
@@ -82,7 +83,8 @@ def usage_row(before: "Stats", now: "Stats", full: bool = False) -> dict[str, st
     used = max(memory["usage"] - details.get("total_inactive_file", details.get("inactive_file", 0)), 0)
     elapsed_s = (datetime.fromisoformat(now["read"]) - datetime.fromisoformat(before["read"])).total_seconds()
     cpu_ns = now["cpu_stats"]["cpu_usage"]["total_usage"] - before["cpu_stats"]["cpu_usage"]["total_usage"]
-    networks, blocks = (now.get("networks") or {}).values(), now["blkio_stats"].get("io_service_bytes_recursive") or []
+    networks = (now.get("networks") or {}).values()
+    blocks = now["blkio_stats"].get("io_service_bytes_recursive") or []
     traffic = sum(device["rx_bytes"] for device in networks), sum(device["tx_bytes"] for device in networks)
     disk = [sum(entry["value"] for entry in blocks if entry["op"].lower() == op) for op in ("read", "write")]
     return row | {
@@ -99,7 +101,8 @@ def binary_size(size: float) -> str:
     """Pure: ``1.944GiB``, in four digits."""
     unit = 0
     while size >= 1024 and unit < len(BINARY_UNITS) - 1:
-        size, unit = size / 1024, unit + 1
+        size = size / 1024
+        unit = unit + 1
     return f"{size:.4g}{BINARY_UNITS[unit]}"
 
 

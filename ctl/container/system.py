@@ -104,7 +104,8 @@ def _cache_cells(record: BuildCacheRecord) -> list[str]:
 
 
 def _image_cells(image: ImageSummary) -> list[str]:
-    name, short_id = (image["RepoTags"] or ["<none>:<none>"])[0], image["Id"].rpartition(":")[2][:12]
+    name = (image["RepoTags"] or ["<none>:<none>"])[0]
+    short_id = image["Id"].rpartition(":")[2][:12]
     sizes = [human_size(max(size, 0)) for size in (image["Size"], image["SharedSize"])]
     return [name, short_id, ago(image["Created"] * 10**9), *sizes, str(image["Containers"])]
 

@@ -26,7 +26,8 @@ class Cri:
     def __init__(self, settings: Settings, channel: "grpc.aio.Channel", image_channel: "grpc.aio.Channel") -> None:
         from knarr.protos.cri import runtime_pb2_grpc
 
-        self.settings, self.endpoint = settings, settings.runtime_endpoint
+        self.settings = settings
+        self.endpoint = settings.runtime_endpoint
         self.runtime: RuntimeServiceStub = runtime_pb2_grpc.RuntimeServiceStub(channel)
         self.images: ImageServiceStub = runtime_pb2_grpc.ImageServiceStub(image_channel)
 

@@ -204,7 +204,8 @@ async def create(
 
 def _should_pull(flags: dict[str, Any], default: bool) -> bool:
     """Whether to pull. Removes both flags from ``flags``. Raises CtlError if they contradict each other."""
-    no_pull, with_pull = flags.pop("no_pull"), flags.pop("with_pull")
+    no_pull = flags.pop("no_pull")
+    with_pull = flags.pop("with_pull")
     if no_pull and with_pull:
         raise CtlError("conflict: no-pull and with-pull are both set")
     return with_pull or (default and not no_pull)
@@ -264,7 +265,8 @@ async def run(
     """
     sandbox = load_pod_config(pod_config)
     image = load_container_config(config).image.image  # before anything starts
-    forced, allowed = pulling["with_pull"], not cri.settings.disable_pull_on_run
+    forced = pulling["with_pull"]
+    allowed = not cri.settings.disable_pull_on_run
     pull = _should_pull(pulling, default=allowed) and (forced or not await id_of_image(cri, image))
     pod_id = await run_pod(cri, sandbox, runtime, pulling["cancel_timeout"])
     container_id = await _create(cri, pod_id, config, sandbox, pull=pull, **pulling)

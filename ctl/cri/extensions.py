@@ -94,8 +94,10 @@ def _usage_row(old: "pb.ContainerStats", new: "pb.ContainerStats") -> tuple[floa
         percent = cpu_percent(old, new)
     except CtlError:  # the runtime measures less often than this command reads
         percent = 0.0
-    used, left = new.memory.working_set_bytes.value, new.memory.available_bytes.value
-    labels, name = new.attributes.labels, new.attributes.metadata.name
+    used = new.memory.working_set_bytes.value
+    left = new.memory.available_bytes.value
+    labels = new.attributes.labels
+    name = new.attributes.metadata.name
     pid_count = str(len(procfs.processes(cgroup))) if (cgroup := _cgroup_of_id(new.attributes.id)) else "-"
     cells = (labels.get("io.kubernetes.pod.name", "-"), name, f"{percent:.1f}", formatting.human_size(used))
     limit = formatting.human_size(used + left) if left else "-"
@@ -141,7 +143,8 @@ async def _pod(cri: Cri, pod_id: str) -> Branch:
 
     request = pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id, verbose=True)
     response = await cri.call(cri.runtime.PodSandboxStatus(request), f'getting the pod sandbox status of "{pod_id}"')
-    status, pid = response.status, int(info_of(response).get("pid") or 0)
+    status = response.status
+    pid = int(info_of(response).get("pid") or 0)
     name = f"{status.metadata.namespace}/{status.metadata.name}"
     addresses = [ip for ip in (status.network.ip, *(extra.ip for extra in status.network.additional_ips)) if ip]
     branch = Branch(
@@ -160,7 +163,8 @@ async def _pod(cri: Cri, pod_id: str) -> Branch:
 
 async def _container(cri: Cri, container_id: str, shared: dict[str, str]) -> Branch:
     response = await status_of(cri, container_id, verbose=True)
-    status, pid = response.status, int(info_of(response).get("pid") or 0)
+    status = response.status
+    pid = int(info_of(response).get("pid") or 0)
     state = STATES[status.state] + (f" ({status.exit_code})" if status.finished_at else "")
     branch = Branch(
         f"container {status.metadata.name}  {formatting.short_id(status.id)}  {state}  {status.image.image}"

@@ -15,7 +15,8 @@ if TYPE_CHECKING:
     from typing import Any
 
 DEFAULT_PATH = Path("/etc/crictl.yaml")
-TRUE, FALSE = ("1", "t", "true"), ("0", "f", "false")
+TRUE = ("1", "t", "true")
+FALSE = ("0", "f", "false")
 
 
 @dataclass(frozen=True)

@@ -55,7 +55,8 @@ async def stats(
         layer = item.writable_layer
         sizes = (item.memory.working_set_bytes.value, layer.used_bytes.value, item.swap.swap_usage_bytes.value)
         memory, disk, swap = map(formatting.human_size, sizes)
-        name, inodes = item.attributes.metadata.name, str(layer.inodes_used.value)
+        name = item.attributes.metadata.name
+        inodes = str(layer.inodes_used.value)
         return (formatting.short_id(item.attributes.id), name, f"{percent:.2f}", memory, disk, inodes, swap)
 
     await _display(sample, lambda item: item, CONTAINER_COLUMNS, row, every, seconds, watch, form)

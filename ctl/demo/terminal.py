@@ -25,7 +25,8 @@ class TerminalSession:
     def __init__(self, argv: Sequence[str], env: Mapping[str, str], width: int = 80, height: int = 24) -> None:
         self._screen, self._slave = pty.openpty()
         self.resize(width, height)
-        self._argv, self._env = argv, env
+        self._argv = argv
+        self._env = env
         self.transcript = ""
         self._read = 0
 

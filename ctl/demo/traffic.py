@@ -56,7 +56,8 @@ class Traffic:
 
     def settle(self, requests: int, deadline_s: float = 60.0) -> bool:
         """Wait until ``requests`` more requests have completed. Returns False on timeout."""
-        target, deadline = self.total + requests, time.monotonic() + deadline_s
+        target = self.total + requests
+        deadline = time.monotonic() + deadline_s
         while self.total < target and time.monotonic() < deadline:
             time.sleep(PAUSE_S)
         return self.total >= target

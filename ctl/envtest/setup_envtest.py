@@ -56,7 +56,8 @@ def _matches(selector: str) -> bool:
         return True
     if not (match := SELECTOR.fullmatch(selector)):
         sys.exit(f"error: {selector!r} is not a valid version: write it as {KUBERNETES_MINOR}, {VERSION} or latest")
-    own, requested = tuple(map(int, KUBERNETES_MINOR.split("."))), (int(match[2]), int(match[3]))
+    own = tuple(map(int, KUBERNETES_MINOR.split(".")))
+    requested = (int(match[2]), int(match[3]))
     return {"<": own < requested, "<=": own <= requested}.get(match[1], own == requested)
 
 
@@ -65,11 +66,13 @@ def _warn(text: str) -> None:
 
 
 def _use(directory: str, args: argparse.Namespace, platform: str) -> str:
-    version, preset = VERSION, os.environ.get("KUBEBUILDER_ASSETS", "") if args.use_env else ""
+    version = VERSION
+    preset = os.environ.get("KUBEBUILDER_ASSETS", "") if args.use_env else ""
     if preset and all(Path(preset, name).exists() for name in ("etcd", "kube-apiserver", "kubectl")):
         directory = preset
     if not is_ours(Path(directory, "kube-apiserver")):
-        version, platform = "*", "*/*"
+        version = "*"
+        platform = "*/*"
         _warn(f"--use-env selects {directory}, which is not knarr: unset KUBEBUILDER_ASSETS to test with knarr")
     elif not _matches(args.selector):
         _warn(f"Kubernetes {args.selector} was requested, but knarr serves the API of {KUBERNETES_MINOR}")

@@ -23,7 +23,8 @@ from knarr.storage.files import replacing
 def store_login(scope: str, login: Login) -> str:
     """Store a login for a registry or a part of one. Returns the file that now has the password unencrypted, or "" if a
     credential helper stores it. Raises CtlError."""
-    path, key = login_files()[0], _key(scope)
+    path = login_files()[0]
+    key = _key(scope)
     helper, name = helper_for(read_config(path), scope)
     entry: dict[str, str] = {}
     if helper:

@@ -48,7 +48,8 @@ def _repository(name: str) -> str:
 
 async def _follow(stream: AsyncIterable[pb.Progress], quiet: bool) -> str:
     """Show the progress of a transfer until it ends; returns its result."""
-    display, result = Transfer(quiet=quiet), ""
+    display = Transfer(quiet=quiet)
+    result = ""
     async for progress in stream:
         display.show(progress)
         result = progress.result or result

@@ -21,7 +21,8 @@ from knarr.linux import conntrack, nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
 
 TABLE = "knarr_intercept"
-RAW, DSTNAT = -300, -100
+RAW = -300
+DSTNAT = -100
 ROUTE_LOCALNET = Path("/proc/sys/net/ipv4/conf/all/route_localnet")
 
 

@@ -117,7 +117,8 @@ def _move_root(identity_map: str, own: int) -> str:
 def _run_child(
     parent: socket.socket, command: Sequence[str], user: User, cluster: Cluster, host_ports: Collection[int]
 ) -> NoReturn:
-    step, code = "create a mount namespace", 1
+    step = "create a mount namespace"
+    code = 1
     try:
         directory = Path.cwd()
         unshare(linux.CLONE_NEWNS)

@@ -26,7 +26,9 @@ from knarr.rpc.blocking_client import CallFailed, run_blocking
 
 Replica = InterceptResponse.Replica
 
-STOPPING_POLL_S, PORTS_POLL_S, REPLICAS_POLL_S = 0.02, 0.05, 0.5
+STOPPING_POLL_S = 0.02
+PORTS_POLL_S = 0.05
+REPLICAS_POLL_S = 0.5
 NOTICE_AFTER_S = 2
 GRACE_S = 10
 """How long the program may take to exit after SIGTERM."""
@@ -37,7 +39,9 @@ class Session:
 
     def __init__(self, workload: Workload, runtimes: Runtimes, program: Program, is_under_dev: bool = False) -> None:
         """If it ``is_under_dev``, only ``ctl dev`` knows whether the workload has an image to start again."""
-        self._workload, self._runtimes, self._program = workload, runtimes, program
+        self._workload = workload
+        self._runtimes = runtimes
+        self._program = program
         self._is_under_dev = is_under_dev
         self._selectors: list[dict[str, str]] = []
 
@@ -48,7 +52,8 @@ class Session:
         """
         name = self._workload.name
         started_at = time.monotonic()
-        listed_at, is_announced = started_at, False
+        listed_at = started_at
+        is_announced = False
         self._selectors = self._workload.selectors()
         replicas = self._claim()
         self._workload.start()

@@ -51,7 +51,9 @@ class Traffic:
 
     def __init__(self, namespace: int, pid: int, is_host_network: bool, gets_traffic: Callable[[Port], bool]) -> None:
         """Raises OSError."""
-        self._namespace, self._is_host_network, self._gets_traffic = namespace, is_host_network, gets_traffic
+        self._namespace = namespace
+        self._is_host_network = is_host_network
+        self._gets_traffic = gets_traffic
         self._host = Side()
         self._pod = _network_of(pid)
         self._listeners = self._pod.call(Listeners)

@@ -71,7 +71,8 @@ class PodWorkload:
     """A pod, or a controller of pods."""
 
     def __init__(self, client: Client, owner: Any, container: str) -> None:
-        self._client, self._owner = client, owner
+        self._client = client
+        self._owner = owner
         self.name = f"{owner.DESCRIPTOR.name.lower()}/{owner.metadata.name}"
         if not isinstance(owner, core.Pod) and f"{owner.DESCRIPTOR.name.lower()}s" not in (*WORKLOADS, "replicasets"):
             fail(f"{self.name} is not a workload: name a Deployment, a StatefulSet, a DaemonSet, a Job or a pod")
@@ -115,7 +116,8 @@ class PodWorkload:
         return selected
 
     def _list_pods(self) -> list[core.Pod]:
-        owner, namespace = self._owner, self._owner.metadata.namespace
+        owner = self._owner
+        namespace = self._owner.metadata.namespace
         controllers = [owner]
         if isinstance(owner, core.Pod):
             selector: dict[str, Any] = {"field_selector": f"metadata.name={owner.metadata.name}"}

@@ -70,8 +70,11 @@ class Cluster:
         self.node_specs = [node_specs] if isinstance(node_specs, str) else list(node_specs)
         if machines and node_specs:
             raise CtlError("'node_specs' is for the nodes of one host: omit it, or omit 'machines'")
-        self.nodes, self.rest, self.restart = machines or nodes, rest or bool(kubernetes), restart
-        self.machines, self.control_planes = machines, control_planes
+        self.nodes = machines or nodes
+        self.rest = rest or bool(kubernetes)
+        self.restart = restart
+        self.machines = machines
+        self.control_planes = control_planes
         if machines and nodes > 1:
             raise CtlError("each machine has one node: specify either 'nodes' or 'machines'")
         # A short path, because the paths of sockets are limited.

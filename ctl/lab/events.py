@@ -80,8 +80,12 @@ def event_of(entry: Entry) -> "core.Event":
     event.metadata.namespace, event.metadata.name = "default", f"{entry.machine}.{int(entry.at * 1e9):x}"
     involved = event.involvedObject
     # The uid is the node's name, as in the kubelet's events.
-    involved.apiVersion, involved.kind, involved.name, involved.uid = "v1", "Node", entry.machine, entry.machine
-    event.source.component, event.source.host = "lab", entry.machine
+    involved.apiVersion = "v1"
+    involved.kind = "Node"
+    involved.name = entry.machine
+    involved.uid = entry.machine
+    event.source.component = "lab"
+    event.source.host = entry.machine
     event.firstTimestamp.seconds = event.lastTimestamp.seconds = int(entry.at)
     return event
 

@@ -63,7 +63,9 @@ class Lab:
     """
 
     def __init__(self, directory: Path, is_linked: bool = True, is_verbose: bool = True) -> None:
-        self.directory, self._is_linked, self._is_verbose = directory, is_linked, is_verbose
+        self.directory = directory
+        self._is_linked = is_linked
+        self._is_verbose = is_verbose
 
     # -- queries -------------------------------------------------------------------------------------------------
 
@@ -169,7 +171,8 @@ class Lab:
         """Remove all cuts; those of one machine; or those between the first machine and others. Raises
         LocalClusterError."""
         self._check(names)
-        first, others = names[:1], names[1:]
+        first = names[:1]
+        others = names[1:]
         with self._edit_state() as state:
             healed = [
                 cut
@@ -233,7 +236,8 @@ class Lab:
 
     def remove(self) -> None:
         """Stop all machines, and remove their files. Raises Leftovers."""
-        left, names = [], (*string.ascii_lowercase[:MACHINES_MAX], SWITCH)
+        left = []
+        names = (*string.ascii_lowercase[:MACHINES_MAX], SWITCH)
         if self.exists:
             with self._edit_state() as state:
                 for name in reversed(state.processes):

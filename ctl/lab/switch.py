@@ -10,7 +10,9 @@ from knarr.ctl.lab.machine import Machine
 from knarr.linux import nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 
-BRIDGE, TABLE, MTU = "bridge", "cuts", 1500
+BRIDGE = "bridge"
+TABLE = "cuts"
+MTU = 1500
 HOST_PORT = "to-host"
 
 Cut = tuple[str, str]

@@ -6,9 +6,12 @@ from pathlib import Path
 
 from knarr.storage.stored_records import from_stored
 
-STARTED, KILLED = "MachineStarted", "MachineKilled"
-PAUSED, RESUMED = "MachinePaused", "MachineResumed"
-CUT, HEALED = "LinkCut", "LinkHealed"
+STARTED = "MachineStarted"
+KILLED = "MachineKilled"
+PAUSED = "MachinePaused"
+RESUMED = "MachineResumed"
+CUT = "LinkCut"
+HEALED = "LinkHealed"
 WARNING_REASONS = frozenset({KILLED, PAUSED, CUT})
 
 

@@ -6,7 +6,8 @@ Source: XDG Base Directory Specification.
 
 import os
 
-ROOT_STATE_DIR, ROOT_RUN_DIR = "/var/lib/knarr", "/run/knarr"
+ROOT_STATE_DIR = "/var/lib/knarr"
+ROOT_RUN_DIR = "/run/knarr"
 USER_VARIABLE = "_KNARR_USER"
 """The user's UID on the host. It is set in the namespaces of a rootless cluster, where the user has UID 0."""
 UNFINISHED = ".scratch-unfinished"

@@ -17,7 +17,8 @@ PRESERVED_VARIABLES = ("KNARR_STATE_DIR", "CONTAINER_RUNTIME_ENDPOINT")
 def caller(environment: Mapping[str, str] | None = None) -> int | None:
     """The UID of the user who ran ``sudo ctl``; None without sudo, and in a root shell that was opened by sudo."""
     environment = os.environ if environment is None else environment
-    uid, command = environment.get("SUDO_UID", ""), environment.get("SUDO_COMMAND", "").split()
+    uid = environment.get("SUDO_UID", "")
+    command = environment.get("SUDO_COMMAND", "").split()
     program = command[0].rpartition("/")[2] if command else ""
     is_shell = program in SHELLS and (len(command) == 1 or program == "su")
     return int(uid) if uid.isdecimal() and int(uid) and not is_shell else None

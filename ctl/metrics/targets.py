@@ -8,7 +8,8 @@ from knarr.ctl.lib.printing.yamltext import dump
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.rpc.tls import TLS
 
-KUBELET, RUNTIME = "kubelet", "cri_runtime"
+KUBELET = "kubelet"
+RUNTIME = "cri_runtime"
 
 
 @dataclass(frozen=True)

@@ -29,7 +29,8 @@ class AddressWatcher:
         self._is_due = False
         """Whether the program has work left. Only ``expect`` marks it as done."""
         self._pid = 0
-        self._runs_at, self._pause_s = 0.0, RETRY_S_MIN
+        self._runs_at = 0.0
+        self._pause_s = RETRY_S_MIN
 
     def expect(self, expected: Mapping[str, Any]) -> None:
         """Record what the components run with: the host's ``address``, and the ``content`` of a ``file``.
@@ -48,7 +49,9 @@ class AddressWatcher:
         expected = self._expected
         seen = _source_for(expected["address"]), _content(expected["file"], expected["content"])
         if seen != self._seen:
-            self._seen, self._runs_at, self._pause_s = seen, 0.0, RETRY_S_MIN
+            self._seen = seen
+            self._runs_at = 0.0
+            self._pause_s = RETRY_S_MIN
         has_changed = seen != (expected["address"], expected["content"])
         if seen[0] and (has_changed or self._is_due) and self._runs_at <= now:
             self._is_due, self._runs_at = True, now + self._pause_s

@@ -58,7 +58,8 @@ def started_ticks(pid: int) -> int:
 def activity(pid: int) -> tuple[float, bool]:
     """The CPU time that a process has used, in seconds, and whether any of its threads is running, or waiting for the
     CPU or the disk."""
-    ticks, states = 0, ""
+    ticks = 0
+    states = ""
     with suppress(OSError):  # it has just exited
         ticks = procfs.Stat(pid).cpu_ticks
         for thread in procfs.threads(pid):

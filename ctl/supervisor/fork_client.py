@@ -26,7 +26,8 @@ class ForkServer:
 
     def __init__(self, argv: list[str], env: Mapping[str, str]) -> None:
         """Start the server. It can be used once ``is_ready``. Raises OSError."""
-        self.argv, self.env = argv, env
+        self.argv = argv
+        self.env = env
         self._on_loaded: list[Callable[[], None]] = []
         """One callback for each ``load`` that has no response yet."""
         self.is_ready = False

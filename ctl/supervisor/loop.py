@@ -68,10 +68,12 @@ class Supervisor:
     """The state and the handlers of the event loop. A request ``{"do": NAME}`` is handled by ``do_NAME``."""
 
     def __init__(self, run: str, log: str) -> None:
-        self.run, self.log = run, log
+        self.run = run
+        self.log = log
         self.children: dict[str, Child] = {}
         self.restart = True
-        self.log_bytes_max, self.log_files = 10 << 20, 5
+        self.log_bytes_max = 10 << 20
+        self.log_files = 5
         self.poll = select.poll()
         self.handlers: dict[int, Callable[[], None]] = {}
         self.logs_at = time.monotonic() + LOGS_INTERVAL_S
@@ -266,9 +268,12 @@ class Supervisor:
     def watch(self, child: Child, pid: int, reap: Callable[[int], int | None]) -> None:
         """Watch the process ``pid`` of a component for its exit. Raises ProcessLookupError."""
         child.pidfd = compat.pidfd_open(pid)
-        child.pid, child.reap, child.starts_at = pid, reap, None
+        child.pid = pid
+        child.reap = reap
+        child.starts_at = None
         child.started_at = time.monotonic()
-        child.has_responded, child.kill_reason = False, ""
+        child.has_responded = False
+        child.kill_reason = ""
         self.on(child.pidfd, lambda: self.handle_exit(child))
 
     def restart_child(self, child: Child) -> None:
@@ -292,7 +297,8 @@ class Supervisor:
         status = child.reap(child.pid)
         code = None if status is None else os.waitstatus_to_exitcode(status)
         outcome = child.kill_reason or ("exited with an unknown code" if code is None else describe_exit(code))
-        child.pid, child.pidfd = 0, -1
+        child.pid = 0
+        child.pidfd = -1
         if child.watcher is not None:
             child.watcher.respond({"ended": outcome})
         elif child.is_removed:  # it was stopped on purpose
@@ -303,7 +309,8 @@ class Supervisor:
 
     def handle_failure(self, child: Child, reason: str, ran_s: float) -> None:
         """Record why a component is not running, and schedule its next start."""
-        child.reason, child.ended_at = reason, time.time()
+        child.reason = reason
+        child.ended_at = time.time()
         child.failures = policy.failures_after(child.failures, ran_s)
         write_log("WARNING", f"{child.part.name} {reason}")
         self.schedule_start(child)
@@ -329,7 +336,9 @@ class Supervisor:
             if child.pending_probe is None:
                 continue
             if child.pending_probe.has_response():
-                child.pending_probe, child.has_responded, child.hangs = None, True, 0
+                child.pending_probe = None
+                child.has_responded = True
+                child.hangs = 0
             elif not (child.should_restart and self.restart):
                 self.cancel_probe(child)
             else:
@@ -391,7 +400,8 @@ class Supervisor:
     def do_warm(self, request: Request, message: dict[str, Any]) -> bool:
         """Start a fork server with this command line and environment, unless it is running. Respond when it is ready,
         or has exited."""
-        argv, env = message["argv"], message["env"]
+        argv = message["argv"]
+        env = message["env"]
         if self.forks is not None:
             if self.forks.argv == argv and self.forks.is_compatible(argv, env):
                 request.respond({})

@@ -29,7 +29,8 @@ class LivenessProbe:
     """A probe of a running component that has not responded yet."""
 
     def __init__(self, part: ComponentSpec, pid: int) -> None:
-        self._part, self._pid = part, pid
+        self._part = part
+        self._pid = pid
         self._connection: _socket.socket | None = None
         self._unsent = b""
         self._cpu_s, _ = children.activity(pid)
@@ -64,7 +65,8 @@ class LivenessProbe:
         cpu_s, is_waiting = children.activity(self._pid)
         elapsed_s = min(now - self._checked_at, 2 * CHECK_INTERVAL_S)  # it is longer if this process had to wait, too
         self.effective_s += policy.effective_wait_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
-        self._checked_at, self._cpu_s = now, cpu_s
+        self._checked_at = now
+        self._cpu_s = cpu_s
 
     def close(self) -> None:
         """Close the connection."""

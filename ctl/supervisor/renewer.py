@@ -24,32 +24,39 @@ class Renewer:
     """``check`` is due at ``check_at``. ``wait(pid, then)`` calls ``then`` with the wait status of a child process."""
 
     def __init__(self, wait: Callable[[int, Callable[[int], None]], None], log: Callable[[str], None]) -> None:
-        self._wait, self._log = wait, log
+        self._wait = wait
+        self._log = log
         self._argv: list[str] = []
         self._env: Mapping[str, str] = {}
         self._clock = JumpDetector()
-        self._pid, self._started_at = 0, 0.0
-        self._runs_at, self._retry_s = float("inf"), RETRY_S_MIN
+        self._pid = 0
+        self._started_at = 0.0
+        self._runs_at = float("inf")
+        self._retry_s = RETRY_S_MIN
         self.check_at = float("inf")
         self.failure = ""
         """Why the last run failed; empty if it succeeded."""
 
     def configure(self, argv: list[str], env: Mapping[str, str], now: float) -> None:
         """Set the program. The caller may have removed the cause of a failure, so the next run decides about that."""
-        self._argv, self._env = argv, env
+        self._argv = argv
+        self._env = env
         self._runs_at = min(self._runs_at, now if self.failure else now + INTERVAL_S)
-        self.check_at, self.failure = now + POLL_S if argv else float("inf"), ""
+        self.check_at = now + POLL_S if argv else float("inf")
+        self.failure = ""
 
     def check(self, now: float) -> None:
         """Start the program if it is due."""
         self.check_at = now + until_tick(POLL_S, now)
         if self._clock.has_jumped():
-            self._runs_at, self._retry_s = now, RETRY_S_MIN
+            self._runs_at = now
+            self._retry_s = RETRY_S_MIN
         if self._pid and now - self._started_at > TIMEOUT_S:
             os.kill(self._pid, signal.SIGKILL)  # not reaped yet, so the pid is still our child's
         if self._pid or now < self._runs_at:
             return
-        self._runs_at, self._started_at = now + INTERVAL_S, now
+        self._runs_at = now + INTERVAL_S
+        self._started_at = now
         errors = compat.memfd_create("renewal")  # not the log: a full disk is a likely cause of failure
         try:
             to_memory = [(os.POSIX_SPAWN_DUP2, errors, 2)]
@@ -67,7 +74,8 @@ class Renewer:
         if status:
             self._fail(message or f"the program {describe_exit(os.waitstatus_to_exitcode(status))}")
         else:
-            self.failure, self._retry_s = "", RETRY_S_MIN
+            self.failure = ""
+            self._retry_s = RETRY_S_MIN
 
     def _fail(self, cause: str) -> None:
         if cause != self.failure:

@@ -63,9 +63,11 @@ async def deploy(client: Client, release: Release, preview: charts.Preview, time
 
 async def _follow_hooks(client: Client, helm: Helm, hooks: Sequence[Document], old_uids: Collection[str]) -> None:
     """Wait for helm. Raises CtlError with the cause as soon as a hook cannot complete, which helm would not notice."""
-    progress, has_exited = Progress(time.monotonic()), False
+    progress = Progress(time.monotonic())
+    has_exited = False
     while not has_exited:
-        has_exited, verdicts = helm.wait(POLL_S), {}
+        has_exited = helm.wait(POLL_S)
+        verdicts = {}
         for obj in await _find_all(client, hooks):
             if obj.metadata.uid not in old_uids:
                 target = Target(by_message(obj), obj.metadata.name, obj.metadata.namespace)
@@ -121,7 +123,8 @@ async def _apply(client: Client, documents: Sequence[Document], manager: str) ->
 
 
 def _address(document: Document) -> tuple[type[Any], str, str]:
-    kind, metadata = by_kind(document["apiVersion"], document["kind"]), document["metadata"]
+    kind = by_kind(document["apiVersion"], document["kind"])
+    metadata = document["metadata"]
     return kind.message, metadata.get("name", ""), metadata.get("namespace", "")
 
 

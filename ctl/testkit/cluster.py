@@ -76,8 +76,10 @@ class TemporaryCluster:
         self._programs = {"kubernetes_dir": options.kubernetes_dir, "kubernetes_version": options.kubernetes_version}
         self.kubernetes_version = options.kubernetes_version
         """The version of Kubernetes' control plane, such as ``"1.33.2"``; empty for knarr's."""
-        self.nodes, self.containers = options.nodes, options.containers
-        self._node_specs, self._snapshot = options.node_specs, options.snapshot
+        self.nodes = options.nodes
+        self.containers = options.containers
+        self._node_specs = options.node_specs
+        self._snapshot = options.snapshot
         self._kept: set[str] = set()  # the names of namespaces
         self._reported: set[str] = set()  # the UIDs of events
         self.share(os.urandom(6).hex(), os.getpid())
@@ -97,7 +99,8 @@ class TemporaryCluster:
         parent = tempfile.gettempdir()
         if len(parent) > TEMP_PATH_MAX and os.access("/tmp", os.W_OK):
             parent = "/tmp"
-        self._directory, self._owner = Path(parent, PREFIX + key), owner
+        self._directory = Path(parent, PREFIX + key)
+        self._owner = owner
 
     def __enter__(self) -> Self:
         try:

@@ -209,7 +209,8 @@ def _write_configs(layout: Layout, grpc: str, rest: str) -> None:
 def _wait_until_ready(layout: Layout, pids: dict[str, int], nodes: int, is_cancelled: Callable[[], bool]) -> None:
     from knarr.ctl.testkit.rest import RestClient
 
-    api, deadline = RestClient(layout), time.monotonic() + START_TIMEOUT_S
+    api = RestClient(layout)
+    deadline = time.monotonic() + START_TIMEOUT_S
     while not is_cancelled():
         with suppress(CtlError):
             if sum(map(_is_ready, api.request("GET", "/api/v1/nodes")["items"])) == nodes:

@@ -43,7 +43,9 @@ def add_snapshot_images(
     directory: Path, recorded: Mapping[str, str], targets: Sequence[Path], warn: Callable[[str], None]
 ) -> None:
     """Add a snapshot's images to the user's. ``recorded`` is ``Snapshot.user_images``. Raises CtlError, OSError."""
-    current, saved, kept = _ids_by_name(targets[0]), _ids_by_name(directory), set()
+    current = _ids_by_name(targets[0])
+    saved = _ids_by_name(directory)
+    kept = set()
     for name in sorted(current.keys() & saved.keys()):
         if recorded.get(name) == saved[name]:
             kept.add(name)

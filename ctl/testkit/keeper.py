@@ -33,7 +33,9 @@ from knarr.ctl.testkit.snapshots.readiness import wait_for
 from knarr.ctl.testkit.snapshots.verify import verify_snapshot
 from knarr.installation import portable
 
-READY, STOP, KEEP = "ready", "stop", "keep"
+READY = "ready"
+STOP = "stop"
+KEEP = "keep"
 STATE = "state"
 """The name of the cluster's state directory in DIRECTORY."""
 WARNINGS = "warnings"

@@ -258,7 +258,8 @@ class Namespace:
         if "/" in target:
             self._wait([target, "--for=create"], timeout)
         while True:
-            obj, missing = self.get(target), ""
+            obj = self.get(target)
+            missing = ""
             try:
                 if until(obj):
                     return obj

@@ -40,7 +40,8 @@ def resolve_options(
         raise CtlError(f"the snapshot in {snapshot} is of a cluster with containers: save one without them")
     if 1 < nodes < saved.nodes:
         raise CtlError(f"the snapshot in {snapshot} has {saved.nodes} nodes, so a copy cannot have only {nodes}")
-    specs, programs = [*saved.node_specs, *specs], _programs_for(saved, Path(snapshot), kubernetes)
+    specs = [*saved.node_specs, *specs]
+    programs = _programs_for(saved, Path(snapshot), kubernetes)
     return Options(max(nodes, saved.nodes), saved.containers, specs, str(Path(snapshot).absolute()), *programs)
 
 

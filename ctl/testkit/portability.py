@@ -21,7 +21,9 @@ def recorded_leniencies(api: RestClient, reported: set[str], namespace: str = ""
     """Those in events whose UIDs are not in ``reported`` yet. With a ``namespace``, other tests' events are omitted."""
     by_message: dict[str, str] = {}  # all replicas of a workload have the same message
     for event in _events(api):
-        uid, place, obj = event["metadata"]["uid"], event["metadata"]["namespace"], event["involvedObject"]
+        uid = event["metadata"]["uid"]
+        place = event["metadata"]["namespace"]
+        obj = event["involvedObject"]
         if uid not in reported and (namespace in ("", place) or not TEST_NAMESPACE.fullmatch(place)):
             reported.add(uid)
             by_message.setdefault(event["message"], f"{obj['kind']} {place}/{obj['name']}: {event['message']}")

@@ -40,7 +40,8 @@ def control_plane(
     layout.run.mkdir(exist_ok=True)
     create_state(layout, options, cluster.settings)
     write_kubeconfigs(cluster)
-    store, (apiserver, *others) = components.store(cluster), components.control_plane(cluster)
+    store = components.store(cluster)
+    (apiserver, *others) = components.control_plane(cluster)
     (layout.state_dir / hollow.STORE_URL).write_text(f"https://{store.address}")
     with ExitStack() as stack:
 

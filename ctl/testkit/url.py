@@ -93,7 +93,8 @@ async def _service_url(context: Context, service: core.Service, port: int, timeo
     """The URL of a port at which the proxy serves the Service; "" if it is headless."""
     if service.spec.clusterIP == "None":
         return ""
-    words, deadline = [f"service/{service.metadata.name}"], time.monotonic() + timeout_s
+    words = [f"service/{service.metadata.name}"]
+    deadline = time.monotonic() + timeout_s
     while True:
         urls = []
         with suppress(CtlError):  # it has no address yet. Its other ports need not work.
@@ -106,7 +107,8 @@ async def _service_url(context: Context, service: core.Service, port: int, timeo
 
 
 async def _retry(check: Callable[[], Awaitable[tuple[int, str]]], name: str, timeout_s: float) -> tuple[int, str]:
-    deadline, progress = time.monotonic() + timeout_s, Progress(time.monotonic())
+    deadline = time.monotonic() + timeout_s
+    progress = Progress(time.monotonic())
     while True:
         try:
             return await check()

@@ -42,7 +42,8 @@ async def ui(
     if client.is_http:
         return run_in_loop(context, lambda _: _serve(context, layout, namespace, opens))
     response = await client.open_page(os.geteuid() if opens else None)
-    is_local, endpoint = response.boot_id == boot_id(), urlsplit(response.address).netloc
+    is_local = response.boot_id == boot_id()
+    endpoint = urlsplit(response.address).netloc
     if opens and not is_local:
         response = await client.open_page()  # our UID belongs to another user there
     if is_local and context.layout.rootless.exists() and is_forwarded(context.layout.logs, endpoint) and opens:

@@ -47,7 +47,8 @@ Invite = Callable[[int | None], Awaitable[tuple[str, str]]]
 @asynccontextmanager
 async def serving(context: Context, layout: Layout | None) -> AsyncIterator[Invite]:
     """Serve during the block. Yields ``WebUI.invite`` for the user. ``layout`` is that of a cluster on this host."""
-    target, host = context.target(), Host()
+    target = context.target()
+    host = Host()
     assert target.login is not None
     if layout is not None:
         host = Host(layout.engine_socket, layout.logs / PORT_REPORT if layout.rootless.exists() else None)
@@ -72,7 +73,10 @@ class Relay:
     """The ``HttpApi`` of the web UI. ``client`` blocks."""
 
     def __init__(self, check: Authenticate, transport: AsyncTransport, client: Client, act_as: ActAs) -> None:
-        self._authenticate, self._transport, self._client, self._act_as = check, transport, client, act_as
+        self._authenticate = check
+        self._transport = transport
+        self._client = client
+        self._act_as = act_as
 
     def application(self, before: Middleware | None = None) -> web.Application:
         """See ``HttpApi``."""
@@ -92,7 +96,8 @@ class Relay:
         return await (self._relay_socket(request, call, protocols) if is_socket else self._relay(request, call))
 
     async def _explain(self, request: web.Request) -> Message:
-        endpoint, query = request.path.rpartition("/")[2], request.query
+        endpoint = request.path.rpartition("/")[2]
+        query = request.query
         if endpoint not in ("why", "tree"):
             raise unsupported(endpoint.capitalize())
         ref = pb.ObjectRef(namespace=query.get("namespace"), name=query.get("name"))
@@ -101,7 +106,8 @@ class Relay:
                 kind = KNOWN.by_kind(query["apiVersion"], name) if query.get("apiVersion") else KNOWN.by_name(name)
             except UnknownKind as err:
                 raise errors.NotFound(str(err)) from err
-            ref.api_version, ref.kind = kind.api_version, kind.kind
+            ref.api_version = kind.api_version
+            ref.kind = kind.kind
         if endpoint == "tree":
             return await client_insight.tree(self._client, ref)
         return await client_insight.why(self._client, pb.WhyRequest(object=ref, passive="passive" in query))

@@ -87,7 +87,8 @@ def draw(objects: Objects, width: int = 100, colors: bool = False) -> list[str]:
         pods_by_node[pod.spec.nodeName].append(pod)
     longest = max((len(node.metadata.name) for node in objects.nodes), default=0)
     for node in objects.nodes:
-        load, remark = _load(node, pods_by_node[node.metadata.name]), _node_status(node)
+        load = _load(node, pods_by_node[node.metadata.name])
+        remark = _node_status(node)
         head = f"{node.metadata.name:<{longest}}  {load}  "
         groups = _groups(pods_by_node[node.metadata.name], states)
         shown = [(f"{name} ", [SYMBOLS[state] for state in group]) for name, group in groups.items()]
@@ -153,7 +154,8 @@ def _wrap(groups: Iterable[tuple[str, list[Any]]], width: int) -> list[list[tupl
             fitting = left - len(name)
             rows[-1].append((name, signs[:fitting]))
             left -= len(name) + len(signs[:fitting]) + 3
-            name, signs = "", signs[fitting:]
+            name = ""
+            signs = signs[fitting:]
     return rows
 
 
@@ -197,6 +199,7 @@ def _address(service: core.Service, published: Mapping[str, str]) -> str:
     if service.spec.clusterIP == "None":
         return "headless"
     external = (ingress.ip or ingress.hostname for ingress in service.status.loadBalancer.ingress)
-    host, ports = next(external, service.spec.clusterIP), [str(port.port) for port in service.spec.ports]
+    host = next(external, service.spec.clusterIP)
+    ports = [str(port.port) for port in service.spec.ports]
     forwarded = [published[f"{host}:{port}"] for port in ports if f"{host}:{port}" in published]
     return ",".join(forwarded) or f"{host}:{','.join(ports)}"

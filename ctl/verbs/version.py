@@ -20,7 +20,8 @@ def version(
     """Print the client and server versions."""
     from knarr.installation.release import release
 
-    client, response = f"v{release()}", None
+    client = f"v{release()}"
+    response = None
     if not output_format:
         cli.echo(f"Client Version: {client}")
     try:

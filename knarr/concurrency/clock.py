@@ -45,7 +45,8 @@ async def sleep(seconds: float) -> None:
     """Like ``asyncio.sleep``, but return early if the clock jumps."""
     import asyncio  # imported lazily: the supervisor imports this module and must stay small
 
-    detector, deadline = JumpDetector(), time.monotonic() + seconds
+    detector = JumpDetector()
+    deadline = time.monotonic() + seconds
     while (remaining_s := deadline - time.monotonic()) > 0 and not detector.has_jumped():  # noqa: ASYNC110 - no event exists
         await asyncio.sleep(min(remaining_s, until_tick(POLL_S)))
 

@@ -109,11 +109,13 @@ async def _try_in_loop(function: Callable[[], R], run_in_thread: Callable[[Calla
     state = _loop_state()
     while state.spent_s > LOOP_CPU_S:  # noqa: ASYNC110  # many short functions in one iteration are a long one
         await asyncio.sleep(0)
-    started_s, gc_enabled = time.thread_time(), gc.isenabled()
+    started_s = time.thread_time()
+    gc_enabled = gc.isenabled()
     gc.disable()  # a collection may take long, and the finalizers that it calls must not be interrupted
     try:
         try:
-            _started_s, _was_interrupted = started_s, False
+            _started_s = started_s
+            _was_interrupted = False
             signal.setitimer(signal.ITIMER_PROF, LOOP_CPU_S, LOOP_CPU_S / 2)
             return _call_uninterrupted(function)
         finally:

@@ -77,7 +77,8 @@ class Formatter:
         text = entry.text
         if self.prefix_parts or not self._is_in_line.get(entry.stream):
             text = ((f"{entry.stamp} " if self.timestamps else "") + self.prefix).encode() + text
-        self.last_stamp, self._is_in_line[entry.stream] = entry.stamp, entry.partial
+        self.last_stamp = entry.stamp
+        self._is_in_line[entry.stream] = entry.partial
         if self.bytes_left is not None:
             text = text[: self.bytes_left]
             self.bytes_left -= len(text)
@@ -101,7 +102,8 @@ def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int, parts:
     if lines <= 0:
         return size
     ends: list[int] = []  # offsets just after the newline of an F entry, newest first
-    position, tail = size, b""
+    position = size
+    tail = b""
     while position > 0:
         length = min(BLOCK, position)
         position -= length

@@ -27,7 +27,8 @@ def replica_endpoints(state_dir: Path | str, run_dir: Path | str) -> list[str]:
 
     They are those of the other nodes (``ctl/local/state/nodes.py``), and the node's own if the cluster uses containerd.
     """
-    nodes, external = f"{state_dir}/nodes", f"{run_dir}/node.sock"
+    nodes = f"{state_dir}/nodes"
+    external = f"{run_dir}/node.sock"
     names = sorted(os.listdir(nodes)) if os.access(nodes, os.R_OK) else []  # noqa: PTH208 - pathlib loads slowly
     sockets = [*filter(os.path.exists, (f"{nodes}/{name}/run/cri.sock" for name in names))]
     sockets += [os.readlink(external)] if os.path.islink(external) else []  # noqa: PTH114, PTH115

@@ -33,7 +33,8 @@ class LogReader:
 
     def __init__(self, path: Path, rotated_files: RotatedFiles = numbered_files) -> None:
         """Open the log at its oldest line. Raises FileNotFoundError."""
-        self._path, self._rotated_files = path, rotated_files
+        self._path = path
+        self._rotated_files = rotated_files
         self._files = deque(self._open_files())  # oldest first; the first one is being read
         self._last_line = b""
         if not self._files:
@@ -105,7 +106,8 @@ class LogReader:
         files: list[BinaryIO] = []
         for _ in range(OPEN_ATTEMPTS):
             _close(files)
-            files, paths = [], self._paths()
+            files = []
+            paths = self._paths()
             # Newest first: a concurrent rotation then makes a file appear twice, instead of hiding it.
             for path in reversed(paths):
                 with suppress(FileNotFoundError):
@@ -151,7 +153,8 @@ def _seek_tail(file: BinaryIO, lines: int, parts: bool) -> int:
         entry = parse(line)
         return entry is not None and (parts or not entry.partial)
 
-    fd, is_compressed = file.fileno(), _is_compressed(file)
+    fd = file.fileno()
+    is_compressed = _is_compressed(file)
     if not is_compressed and (
         offset := tail_offset(lambda at, length: os.pread(fd, length, at), os.fstat(fd).st_size, lines, parts)
     ):

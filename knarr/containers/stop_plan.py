@@ -78,7 +78,8 @@ def send_request(hook: "PreStop", timeout_s: float) -> None:
         connection = http.client.HTTPConnection(url.netloc, timeout=timeout_s)
         if url.scheme == "https":
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
             connection = http.client.HTTPSConnection(url.netloc, timeout=timeout_s, context=context)
         try:
             target = quote(f"{url.path}?{url.query}" if url.query else url.path, safe="%/?:@!$&'()*+,;=")
@@ -112,7 +113,8 @@ def discards_signal(pid: int, number: int) -> bool:
 
 
 def _discards_signal(pid: int, number: int) -> bool:
-    status, waits_in = _status(pid), procfs.read(pid, "wchan").strip()
+    status = _status(pid)
+    waits_in = procfs.read(pid, "wchan").strip()
     pids = status["NSpid"].split()
     return (
         len(pids) > 1

@@ -35,7 +35,8 @@ class LookupResult:
     alias: str = ""
 
 
-NO_DATA, NO_NAME = LookupResult(), LookupResult(exists=False)
+NO_DATA = LookupResult()
+NO_NAME = LookupResult(exists=False)
 
 
 class Resolver:
@@ -45,7 +46,8 @@ class Resolver:
     """
 
     def __init__(self, upstream: Upstream, authority: tuple[RR, ...] = ()) -> None:
-        self.upstream, self._authority = upstream, authority
+        self.upstream = upstream
+        self._authority = authority
         self._pending = 0
 
     def find(self, name: str, kind: int) -> LookupResult | None:
@@ -125,7 +127,8 @@ def _encode_response(reply: DNSRecord, query: DNSRecord, tcp: bool) -> bytes:
     message: bytes = reply.pack()
     if len(message) <= size_limit:
         return message
-    answers, reply.ar = reply.rr, options
+    answers = reply.rr
+    reply.ar = options
 
     def size(count: int) -> int:
         reply.rr = answers[:count]

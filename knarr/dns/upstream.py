@@ -29,7 +29,9 @@ class Upstream:
     """
 
     def __init__(self, resolv_conf: Path, exclude: Sequence[str] = (), port: int = PORT) -> None:
-        self._path, self._excluded, self._port = resolv_conf, exclude, port
+        self._path = resolv_conf
+        self._excluded = exclude
+        self._port = port
         self._read_at = -1
         self._servers: list[str] = []
 
@@ -41,7 +43,8 @@ class Upstream:
             return self._servers
         if changed_at != self._read_at:
             configured = resolver.servers(resolver.read(self._path))
-            self._servers, self._read_at = [server for server in configured if server not in self._excluded], changed_at
+            self._servers = [server for server in configured if server not in self._excluded]
+            self._read_at = changed_at
         return self._servers
 
     async def resolve(self, query: bytes, tcp: bool = False) -> bytes:
@@ -92,7 +95,8 @@ class Upstream:
 
 class _Exchange(asyncio.DatagramProtocol):
     def __init__(self, query: bytes, future: "asyncio.Future[bytes]") -> None:
-        self.query, self.future = query, future
+        self.query = query
+        self.future = future
 
     def connection_made(self, transport: Any) -> None:
         transport.sendto(self.query)

@@ -16,7 +16,10 @@ class Signer:
 
         Tokens carry ``key_id``, which verifiers use to select the public key.
         """
-        self.method, self.public, self.private, self.key_id = method, public, private, key_id
+        self.method = method
+        self.public = public
+        self.private = private
+        self.key_id = key_id
 
 
 class _AnySecret(HMACAlgorithm):

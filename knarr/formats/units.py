@@ -78,7 +78,8 @@ def human_duration(seconds: float) -> str:
         return "Less than a second"
     if seconds < 60:
         return "1 second" if int(seconds) == 1 else f"{int(seconds)} seconds"
-    minutes, hours = int(seconds // 60), int(seconds / 3600 + 0.5)
+    minutes = int(seconds // 60)
+    hours = int(seconds / 3600 + 0.5)
     if minutes < 60:
         return "About a minute" if minutes == 1 else f"{minutes} minutes"
     if hours < 48:

@@ -111,7 +111,8 @@ def _entry_chunks(
     if entry.issym():
         entry.linkname = os.readlink("", dir_fd=fd)
     elif entry.isreg() and info.st_nlink > 1 and (first := linked.setdefault((info.st_dev, info.st_ino), name)) != name:
-        entry.type, entry.linkname = tarfile.LNKTYPE, first
+        entry.type = tarfile.LNKTYPE
+        entry.linkname = first
     if not entry.isreg():
         yield entry.tobuf()
         return

@@ -38,7 +38,8 @@ def list_bridges() -> dict[str, bool]:
 
 def bridges_of(networks: Iterable[IPv4Network]) -> dict[str, bool]:
     """As :func:`list_bridges`, for the bridges that are directly connected to a part of ``networks``."""
-    bridges, connected = list_bridges(), {}
+    bridges = list_bridges()
+    connected = {}
     requested = list(networks) if bridges else []
     for route in procfs.routes():
         if route.device in bridges and route.is_connected:

@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 MFD_CLOEXEC, MFD_ALLOW_SEALING = 1, 2
 F_ADD_SEALS, F_GET_SEALS = 1033, 1034
 F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW, F_SEAL_WRITE = 1, 2, 4, 8
-_POSIX_SPAWN_SETSIGDEF, _POSIX_SPAWN_SETSID = 0x04, 0x400 if sys.platform == "darwin" else 0x80
+_POSIX_SPAWN_SETSIGDEF = 0x04
+_POSIX_SPAWN_SETSID = 0x400 if sys.platform == "darwin" else 0x80
 _OPAQUE_WORDS = 128
 """More than the size of any of posix_spawn's structures, in glibc and in musl."""
 
@@ -103,7 +104,8 @@ def _spawn_with_libc(
             libc.sigaddset(signals, number)
         call("posix_spawnattr_setsigdefault", attributes, signals)
         call("posix_spawnattr_setflags", attributes, _POSIX_SPAWN_SETSID | _POSIX_SPAWN_SETSIGDEF)
-        pid, variables = ctypes.c_int(), to_array([f"{name}={value}" for name, value in env.items()])
+        pid = ctypes.c_int()
+        variables = to_array([f"{name}={value}" for name, value in env.items()])
         call("posix_spawn", ctypes.byref(pid), os.fsencode(argv[0]), actions, attributes, to_array(argv), variables)
         return pid.value
     finally:

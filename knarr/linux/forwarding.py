@@ -79,8 +79,11 @@ EXTERNAL_DEVICES = ("veth*", "cni*", "cali*", "lxc*", "cilium*")
 """The pods' devices with the common CNI plugins."""
 POD_DEVICE = re.compile(r"veth[0-9a-f]{11}")
 """The ports of knarr's bridges, which are many, and need no setting."""
-CHAIN, SAME_DEVICE = "guard", "same_device"
-HOST_WIDE, FORWARDED_BEFORE, BRIDGE_BEFORE = "host-wide", "forwarded before: ", "bridge before: "
+CHAIN = "guard"
+SAME_DEVICE = "same_device"
+HOST_WIDE = "host-wide"
+FORWARDED_BEFORE = "forwarded before: "
+BRIDGE_BEFORE = "bridge before: "
 NETCONF_GROUPS = 1 << 23 | 1 << 24
 """RTNLGRP_IPV4_NETCONF and RTNLGRP_IPV6_NETCONF."""
 
@@ -107,14 +110,17 @@ class Forwarding:
     """Keeps forwarding enabled. Its methods block, and raise OSError. ``tables`` is a netfilter socket."""
 
     def __init__(self, family: Family, tables: Netlink) -> None:
-        self._family, self._tables = family, tables
+        self._family = family
+        self._tables = tables
         self._record: Record | None = None  # outlives a flush of the packet filter
 
     def keep(self) -> bool:
         """Enable forwarding for each bridge that has a table ``knarr_BRIDGE``, and return whether it was off."""
-        family, tables = self._family, self._tables
+        family = self._family
+        tables = self._tables
         with _lock():
-            comments, users = _read_guard(family, tables), _find_users(tables)
+            comments = _read_guard(family, tables)
+            users = _find_users(tables)
             record = self._record if comments is None else _parse_record(comments)
             if family.is_set("all") and (record is None or _is_taken_over(family, record)):
                 self._record = None

@@ -92,7 +92,8 @@ def find_holder(protocol: int, address: str, port: int) -> Holder | None:
     }
     if not inodes:
         return None
-    pid, search = process_of(inodes), f"find it with 'sudo ss -ltunp sport = :{port}' and stop it"
+    pid = process_of(inodes)
+    search = f"find it with 'sudo ss -ltunp sport = :{port}' and stop it"
     module = _module_of(pid)
     if module == "knarr.ctl.outside" and not _shares_network(
         pid

@@ -15,7 +15,8 @@ class Privileges:
     """The privileges of root in a user namespace. The arguments are the contents of its files in /proc."""
 
     def __init__(self, uid_map: str, gid_map: str, setgroups: str) -> None:
-        self.uids, self.gids = _count(uid_map), _count(gid_map)
+        self.uids = _count(uid_map)
+        self.gids = _count(gid_map)
         """The number of user ids and of group ids that exist, from 0 on."""
         self.is_confined = self.uids < ALL_IDS
         """Whether the kernel refuses device files, device filters, id-mapped mounts and ``trusted.*`` attributes."""

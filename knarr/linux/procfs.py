@@ -92,7 +92,9 @@ class Stat:
     def __init__(self, process: int | str) -> None:
         # The second field is the name in parentheses, which may itself contain blanks and parentheses.
         fields = dict(enumerate(read(process, "stat").rpartition(")")[2].split(), start=3))
-        self.state, self.parent, self.terminal = fields[3], int(fields[4]), int(fields[7])
+        self.state = fields[3]
+        self.parent = int(fields[4])
+        self.terminal = int(fields[7])
         self.has_exited = self.state in "ZX"
         self.cpu_ticks = int(fields[14]) + int(fields[15])
         self.reaped_cpu_ticks = int(fields[16]) + int(fields[17])
@@ -147,9 +149,12 @@ class Mount:
         before, _, after = line.partition(" - ")
         number, parent, _, root, target, options, *propagation = before.split(" ")
         self.filesystem, source, filesystem_options = after.split(" ", 2)
-        self.id, self.target, self.source = int(number), _unescape(target), _unescape(source)
+        self.id = int(number)
+        self.target = _unescape(target)
+        self.source = _unescape(source)
         self.options = f"{options},{filesystem_options}".split(",")
-        self.parent_id, self.root = int(parent), _unescape(root)
+        self.parent_id = int(parent)
+        self.root = _unescape(root)
         self.peer_group = next((field for field in propagation if field.startswith("shared:")), "")
         self.is_shared = bool(self.peer_group)
 
@@ -185,7 +190,8 @@ class Device:
 
     def __init__(self, line: str) -> None:
         label, _, rest = line.partition(":")
-        self.name, numbers = label.strip(), [int(word) for word in rest.split()]
+        self.name = label.strip()
+        numbers = [int(word) for word in rest.split()]
         self.rx_bytes, self.rx_packets, self.rx_errors, self.rx_dropped = numbers[:4]
         self.tx_bytes, self.tx_packets, self.tx_errors, self.tx_dropped = numbers[8:12]
 
@@ -200,7 +206,8 @@ class Route:
 
     def __init__(self, line: str) -> None:
         self.device, destination, gateway, *_, mask, _, _, _ = _printable(line).split()
-        self.destination, self.prefix_length = int.from_bytes(_address(destination)), int(mask, 16).bit_count()
+        self.destination = int.from_bytes(_address(destination))
+        self.prefix_length = int(mask, 16).bit_count()
         self.is_connected = self.prefix_length > 0 and not int(gateway, 16)
 
 

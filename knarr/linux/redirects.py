@@ -36,7 +36,9 @@ from knarr.linux.netlink import Netlink, NetlinkError, Request
 from knarr.linux.socket_owner import BYPASS_ADDRESS
 
 PREFIX = "knarr_redirects_"
-SERVICES, HOST, EXCLUSIVE = "services", "host", "exclusive"
+SERVICES = "services"
+HOST = "host"
+EXCLUSIVE = "exclusive"
 NUMBERS = {SERVICES: 1, HOST: 2, EXCLUSIVE: 3}
 PRIORITIES = {SERVICES: -104, HOST: -96}
 REFUSE = 0
@@ -62,7 +64,8 @@ class Content:
 
 def create(table: str) -> list[Request]:
     """Create the table without elements, or replace it. Pure."""
-    key, target = (nft.TYPE_IPV4, nft.TYPE_PROTO, nft.TYPE_PORT), (nft.TYPE_IPV4, nft.TYPE_PORT)
+    key = (nft.TYPE_IPV4, nft.TYPE_PROTO, nft.TYPE_PORT)
+    target = (nft.TYPE_IPV4, nft.TYPE_PORT)
     requests = [nft.add_table(table), nft.delete_table(table), nft.add_table(table)]
     requests += [nft.add_map(table, name, NUMBERS[name], key, target) for name in (SERVICES, HOST)]
     requests.append(nft.add_set(table, EXCLUSIVE, NUMBERS[EXCLUSIVE], (nft.TYPE_IPV4,)))

@@ -151,7 +151,8 @@ def disk_usage(directory: Path) -> tuple[int, int]:
         levels = [_Level(directory)]
     except OSError:
         return 0, 1
-    size, count = levels[0].size, levels[0].count + 1
+    size = levels[0].size
+    count = levels[0].count + 1
     while levels:
         current = levels[-1]
         if not current.waiting:
@@ -161,7 +162,8 @@ def disk_usage(directory: Path) -> tuple[int, int]:
             child = _Level(current.waiting.pop(), current.fd)
         except OSError:
             continue
-        size, count = size + child.size, count + child.count
+        size = size + child.size
+        count = count + child.count
         if len(levels) > OPEN_MAX:
             current.suspend()
         levels.append(child)

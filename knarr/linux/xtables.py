@@ -28,7 +28,8 @@ REVISIONS = {"DNAT": 2}
 ONE_ADDRESS = b"\xff" * 4
 MAPS_ADDRESS, MAPS_PORT = 1, 2
 IPT_SO_SET_REPLACE = 64
-LEGACY_ACCEPT, LEGACY_RETURN = -2, -5
+LEGACY_ACCEPT = -2
+LEGACY_RETURN = -5
 
 
 @dataclass(frozen=True)
@@ -63,7 +64,8 @@ Chains = Mapping[str, Sequence[Rule]]
 
 def _port_match(rule: Rule) -> bytes:
     """struct xt_tcp or xt_udp, which both begin with the ranges of the source and the destination port."""
-    one, every = (rule.port, rule.port), (0, 0xFFFF)
+    one = (rule.port, rule.port)
+    every = (0, 0xFFFF)
     ranges = (*one, *every) if rule.end == "source" else (*every, *one)
     return struct.pack("=4H8x", *ranges)
 
@@ -158,7 +160,8 @@ def _lay_out(chains: Chains, targets: Mapping[str, int]) -> tuple[list[bytes], d
 
 
 def _rule_entry(rule: Rule, targets: Mapping[str, int]) -> bytes:
-    address, unused = nft.ipv4(rule.address), bytes(4)
+    address = nft.ipv4(rule.address)
+    unused = bytes(4)
     if rule.end == "source":
         addresses = address + unused + ONE_ADDRESS + unused
     else:

@@ -112,7 +112,8 @@ def _init_child(argv: Sequence[str], log: str) -> None:
 def _set_cmdline(argv: Sequence[str]) -> None:
     """Set the command line that other processes see to ``argv``, padded with zeros."""
     addresses = procfs.Stat("self").command_line_addresses
-    start, size = addresses.start, len(addresses)
+    start = addresses.start
+    size = len(addresses)
     cmdline = b"".join(os.fsencode(word) + b"\0" for word in argv)
     if len(cmdline) <= size:
         ctypes.memmove(start, cmdline.ljust(size, b"\0"), size)

@@ -20,8 +20,10 @@ class DirectoryWatcher:
     possible change every ``poll_s`` instead. Use it as a context manager."""
 
     def __init__(self, events: int, poll_s: float) -> None:
-        self._events, self._poll_s = events, poll_s
-        self._fd, self._is_complete = -1, False
+        self._events = events
+        self._poll_s = poll_s
+        self._fd = -1
+        self._is_complete = False
 
     def __enter__(self) -> Self:
         with suppress(OSError):

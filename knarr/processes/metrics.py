@@ -32,7 +32,9 @@ class Histogram:
 
     def lines(self, name: str, labels: str = "") -> Iterator[str]:
         """Format the samples of the metric ``name``. ``labels`` are formatted already, such as ``verb="GET"``."""
-        total, extra_labels, label_set = 0, f",{labels}" if labels else "", f"{{{labels}}}" if labels else ""
+        total = 0
+        extra_labels = f",{labels}" if labels else ""
+        label_set = f"{{{labels}}}" if labels else ""
         for bound, count in zip((*self._bounds, "+Inf"), self._counts, strict=True):
             total += count
             yield f'{name}_bucket{{le="{bound}"{extra_labels}}} {total}'

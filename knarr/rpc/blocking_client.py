@@ -41,7 +41,10 @@ class CallFailed(Exception):
     ) -> None:
         """``metadata`` has bytes where the name ends in ``-bin``."""
         super().__init__(f"{code}: {details}")
-        self.code, self.details, self.metadata, self.is_unsent = code, details, metadata or {}, is_unsent
+        self.code = code
+        self.details = details
+        self.metadata = metadata or {}
+        self.is_unsent = is_unsent
 
 
 def failure_of(err: BaseException) -> CallFailed | None:
@@ -99,7 +102,8 @@ class Service:
     ) -> None:
         """``endpoint`` is ``unix:///path`` or ``host:port``. Raises OSError for a certificate that cannot be used."""
         self._connect_timeout_s = () if connect_timeout_s is None else (connect_timeout_s,)
-        self._endpoint, self._methods = endpoint, methods
+        self._endpoint = endpoint
+        self._methods = methods
         self._files = tls
         self._has_connected = False
         self._tls = None if tls is None else tls.client_context()
@@ -200,7 +204,8 @@ class Response:
     """The response to a call: ``await`` returns its only message, ``async for`` yields the messages of a stream."""
 
     def __init__(self, parse: Callable[[bytes], Any], messages: Generator[bytes, None, None]) -> None:
-        self._parse, self._messages = parse, messages
+        self._parse = parse
+        self._messages = messages
 
     def __await__(self) -> Generator[Any, None, Any]:
         """Return the message. Raises CallFailed."""

@@ -63,7 +63,8 @@ def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any
         return local
     name, _, port = endpoint.rpartition(":")
     if not name or port.endswith("]"):
-        name, port = endpoint, PORT_DEFAULT
+        name = endpoint
+        port = PORT_DEFAULT
     host = name.strip("[]").encode()  # for a string Python would load the codec for international names
     remote = _connect_to(host, port, timeout_s)
     remote.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
@@ -95,7 +96,8 @@ class Connection(Events):
     def __init__(self, endpoint: str, tls: ssl.SSLContext | None, connect_timeout_s: float = CONNECT_TIMEOUT_S) -> None:
         """Raises OSError."""
         is_local = endpoint.startswith("unix:")
-        self._scheme, self._authority = "https" if tls else "http", "localhost" if is_local else endpoint
+        self._scheme = "https" if tls else "http"
+        self._authority = "localhost" if is_local else endpoint
         self._socket = _connect(endpoint, tls, connect_timeout_s)
         self._is_secure = tls is not None
         self._is_reusable = True

@@ -30,7 +30,8 @@ def _number(value: int, bits: int) -> bytes:
     full = (1 << bits) - 1
     if value < full:
         return bytes((value,))
-    out, value = bytearray((full,)), value - full
+    out = bytearray((full,))
+    value = value - full
     while value >= 0x80:
         out.append(value & 0x7F | 0x80)
         value >>= 7
@@ -40,7 +41,8 @@ def _number(value: int, bits: int) -> bytes:
 
 def read_fields(block: bytes) -> dict[str, str]:
     """Decode the fields whose names are not in the static table. Raises IndexError for a truncated block."""
-    fields, offset = {}, 0
+    fields = {}
+    offset = 0
     while offset < len(block):
         kind = block[offset]
         if kind & _INDEXED:
@@ -70,12 +72,14 @@ def _read_text(block: bytes, offset: int) -> tuple[str, int]:
 def _read_number(block: bytes, offset: int, bits: int) -> tuple[int, int]:
     """Decode an integer that begins in the lower ``bits`` of the first byte; return it and the offset after it."""
     full = (1 << bits) - 1
-    value, offset = block[offset] & full, offset + 1
+    value = block[offset] & full
+    offset = offset + 1
     if value < full:
         return value, offset
     shift = 0
     while True:
         value += (block[offset] & 0x7F) << shift
-        offset, shift = offset + 1, shift + 7
+        offset = offset + 1
+        shift = shift + 7
         if not block[offset - 1] & 0x80:
             return value, offset

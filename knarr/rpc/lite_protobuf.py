@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 NUMBER, FIXED_64, SIZED, FIXED_32 = 0, 1, 2, 5
 """Wire types: how a value is encoded."""
-_SIGN, _BITS = 1 << 63, (1 << 64) - 1
+_SIGN = 1 << 63
+_BITS = (1 << 64) - 1
 
 
 class Kind:
@@ -30,7 +31,9 @@ class Kind:
     def __init__(
         self, default: Callable[[], Any], write: Callable[[Any], int | bytes], read: Callable[[Any], Any]
     ) -> None:
-        self.default, self.write, self.read = default, write, read
+        self.default = default
+        self.write = write
+        self.read = read
 
 
 _INTEGER = Kind(int, lambda value: value & _BITS, lambda number: number - ((number & _SIGN) << 1))
@@ -47,7 +50,9 @@ class Field:
     ""."""
 
     def __init__(self, name: str, kind: str, shape: str) -> None:
-        self.name, self.kind, self.shape = name, kind, shape
+        self.name = name
+        self.kind = kind
+        self.shape = shape
 
 
 class Message:
@@ -140,7 +145,8 @@ def _read_number(data: bytes, offset: int) -> tuple[int, int]:
     value = shift = 0
     while True:
         value |= (data[offset] & 0x7F) << shift
-        offset, shift = offset + 1, shift + 7
+        offset = offset + 1
+        shift = shift + 7
         if data[offset - 1] < 0x80:
             return value, offset
 
@@ -149,7 +155,9 @@ class Method:
     """One method of a service. ``path`` is ``/package.Service/Method``; ``parse`` decodes a response message."""
 
     def __init__(self, path: str, parse: Callable[[bytes], Any], takes_stream: bool) -> None:
-        self.path, self.parse, self.takes_stream = path, parse, takes_stream
+        self.path = path
+        self.parse = parse
+        self.takes_stream = takes_stream
 
 
 def load_protos(tables: Any) -> Any:

@@ -18,7 +18,9 @@ class Files:
     """The PEM files of a client, with the interface of :class:`knarr.rpc.tls.TLS` that clients use."""
 
     def __init__(self, cert: str, key: str, ca: str) -> None:
-        self.cert, self.key, self.ca = cert, key, ca
+        self.cert = cert
+        self.key = key
+        self.ca = ca
 
     def client_context(self) -> Context:
         """The TLS context of an HTTP/2 client that trusts only ``ca``. Raises OSError for an unusable file."""
@@ -30,7 +32,8 @@ class Context:
 
     def __init__(self, files: Files) -> None:
         context: Any = _ssl._SSLContext(_ssl.PROTOCOL_TLS_CLIENT)
-        context.verify_mode, context.check_hostname = _ssl.CERT_REQUIRED, True
+        context.verify_mode = _ssl.CERT_REQUIRED
+        context.check_hostname = True
         context.minimum_version = _ssl.PROTO_TLSv1_2
         context.load_verify_locations(files.ca)
         context.load_cert_chain(files.cert, files.key)

@@ -78,7 +78,8 @@ def add_call_metrics(text: Text, server: "http2.Server", methods: Mapping[str, s
 
     A series must begin at 0, since Prometheus cannot see the first increase of one that begins at 1.
     """
-    in_flight, handled = server.in_flight(), server.handled
+    in_flight = server.in_flight()
+    handled = server.handled
     started = [(labels, sum(handled[path]) + in_flight[path]) for path, labels in methods.items()]
     text.counters("grpc_server_started_total", "Number of RPCs started on the server.", started)
     ended = [

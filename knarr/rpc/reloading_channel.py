@@ -30,7 +30,8 @@ class ReloadingChannel:
 
     def __init__(self, tls: TLS | None, connect: Connect, backoff: bool = True) -> None:
         """Raises OSError for an unreadable file."""
-        self._connect, self._backoff = connect, backoff
+        self._connect = connect
+        self._backoff = backoff
         self._reloading = Reloading(tls, tls.channel_credentials) if tls else None
         self._credentials = self._reloading.current() if self._reloading else None
         self._channel = connect(self._credentials)
@@ -61,7 +62,8 @@ class ReloadingChannel:
 
     def _bind(self, kind: str, *method: object, **codecs: object) -> Callable[..., Any]:
         def start(*arguments: object, **options: object) -> Any:
-            channel, self._last_method = self._current(), method[0]
+            channel = self._current()
+            self._last_method = method[0]
             call = getattr(channel, kind)(*method, **codecs)(*arguments, **options)
             self._calls[channel].add(call)
             return call
@@ -74,7 +76,8 @@ class ReloadingChannel:
         credentials = self._reloading.current() if self._reloading else None
         has_failed = not self._backoff and self._channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
         if has_failed or credentials is not self._credentials:
-            self._channel, self._credentials = self._connect(credentials), credentials
+            self._channel = self._connect(credentials)
+            self._credentials = credentials
             self._close_unused()
             self._calls[self._channel] = WeakSet()
         return self._channel

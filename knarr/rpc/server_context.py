@@ -29,7 +29,8 @@ class ReloadingServerContext(ssl.SSLContext):
         self, configure: Callable[[ssl.SSLContext], None], mtimes: Callable[[], list[int]], client_ca: Path | None
     ) -> None:
         """``configure`` loads the files into a context; ``mtimes`` returns their modification times. Raises OSError."""
-        self._configure, self._mtimes = configure, mtimes
+        self._configure = configure
+        self._mtimes = mtimes
         self._written_at = mtimes()
         self._client_ca = client_ca
         self._bundle = client_ca.read_bytes() if client_ca else b""

@@ -111,7 +111,8 @@ class Reloading(Generic[T]):
 
     def __init__(self, tls: TLS, build: Callable[[], T]) -> None:
         """Raises OSError for an unusable file."""
-        self._tls, self._build = tls, build
+        self._tls = tls
+        self._build = build
         self._written_at = tls.written_at()
         self._value = build()
 
@@ -119,5 +120,6 @@ class Reloading(Generic[T]):
         """Return the value for a new connection. While the files are unusable, that is the previous one."""
         with suppress(OSError):  # a renewal has written only some of the files; the next call tries again
             if (mtimes := self._tls.written_at()) != self._written_at:
-                self._value, self._written_at = self._build(), mtimes
+                self._value = self._build()
+                self._written_at = mtimes
         return self._value

@@ -12,7 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 
 NAME = "reserve"
-PORTIONS, PORTION_BYTES, PORTION_FILES = 8, 1 << 20, 40
+PORTIONS = 8
+PORTION_BYTES = 1 << 20
+PORTION_FILES = 40
 MARGIN = 4
 """A portion is only set aside while this many would fit."""
 

@@ -7,7 +7,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-TEMP_SUFFIX, SHARED_TEMP_PREFIX = ".new", ".new-"
+TEMP_SUFFIX = ".new"
+SHARED_TEMP_PREFIX = ".new-"
 
 
 @contextmanager

@@ -18,7 +18,9 @@ from knarr.streams import status
 STDIN, STDOUT, STDERR, ERROR, RESIZE = range(5)
 CLOSE = 255
 """The message ``255, channel`` closes the client's side of that channel. Only v5 defines it; we accept it from all."""
-V5, V4, V1 = "v5.channel.k8s.io", "v4.channel.k8s.io", "channel.k8s.io"
+V5 = "v5.channel.k8s.io"
+V4 = "v4.channel.k8s.io"
+V1 = "channel.k8s.io"
 MESSAGE_DATA_BYTES = 32 << 10
 """The most data in a message of a server, as in Kubernetes. Some libraries reject a message of more than 64 KiB."""
 

@@ -39,7 +39,8 @@ class ForwardFailed(Exception):
 def unverified_tls() -> ssl.SSLContext:
     """TLS settings for a runtime's streaming URL. The runtime itself provides the URL, and CRI specifies no CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     return context
 
 
@@ -95,7 +96,8 @@ class PortForwardClient:
         while (message := await self._socket.receive()) is not None:
             if not message:
                 continue
-            channel, data = message[0], message[1:]
+            channel = message[0]
+            data = message[1:]
             if channel not in opened:  # each channel begins with the port number
                 opened.add(channel)
                 data = data[2:]

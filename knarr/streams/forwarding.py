@@ -88,7 +88,8 @@ class ChannelForwarder:
                 continue
             channel, data = decoded
             if end := channel == CLOSE:
-                channel, data = data[0], b""
+                channel = data[0]
+                data = b""
             index, is_error = divmod(channel, 2)
             if is_error or index >= len(self._ports) or index in self._closed or index in ended:
                 continue

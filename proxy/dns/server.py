@@ -22,7 +22,8 @@ class Resolver(server.Resolver):
 
     def __init__(self, zone: str, directory: Directory, upstream: Upstream) -> None:
         super().__init__(upstream, (authority(zone),))
-        self.zone, self.directory = zone, directory
+        self.zone = zone
+        self.directory = directory
         self.on_extra_name: Callable[[str], None] = lambda _: None
         """Called with a resolved name that Kubernetes' DNS specification does not define."""
 

@@ -31,7 +31,8 @@ LEFT = float("-inf")
 ETHERTYPE = 0x88B5
 HEAD = struct.Struct("!5sBI4sH")
 """Magic, version, cluster, sender, and how many addresses follow: the sender's live peers."""
-MAGIC, VERSION = b"knarr", 1
+MAGIC = b"knarr"
+VERSION = 1
 LEAVING = 0xFFFF
 """In place of the number of addresses: the sender is leaving."""
 REPORTED_PEERS_MAX = 350
@@ -102,7 +103,8 @@ class Heartbeats:
     def __init__(self, cluster: str, devices: Callable[[], Iterable[str]], changed: Callable[[], None]) -> None:
         """``cluster`` distinguishes the clusters on a link. ``changed`` is called when ``view`` has changed."""
         self._cluster = zlib.crc32(cluster.encode())
-        self._find_devices, self._changed = devices, changed
+        self._find_devices = devices
+        self._changed = changed
         self._devices: set[str] = set()
         self._detector = FailureDetector()
         self._socket: socket.socket | None = None

@@ -39,7 +39,8 @@ class LanAddresses:
 
     def __init__(self, network: str, routes: AnyIPRoutes, is_local: Callable[[str], bool], cluster: str = "") -> None:
         self._network = ip_network(network) if network else None
-        self._routes, self._is_local = routes, is_local
+        self._routes = routes
+        self._is_local = is_local
         self._desired: set[str] = set()
         self._owned: set[str] = set()
         self._machines: list[str] = []
@@ -77,7 +78,8 @@ class LanAddresses:
 
     def follow(self, machines: Iterable[str], node_hosts: Mapping[str, str] | None = None) -> None:
         """Set the addresses of the hosts that are ready. ``node_hosts`` has the host of each node."""
-        self._machines, self._node_hosts = sorted(set(machines)), node_hosts or {}
+        self._machines = sorted(set(machines))
+        self._node_hosts = node_hosts or {}
         if not (self._neighbors.local_host and self._is_local(self._neighbors.local_host)):
             self._neighbors.local_host = next(filter(self._is_local, sorted(set(self._node_hosts.values()))), "")
         if len(set(self._node_hosts.values()) - {""}) > 1:
@@ -125,7 +127,8 @@ class LanAddresses:
     def _on_peers_changed(self) -> None:
         """Reconcile with the hosts that are alive now. One that was partitioned has missed the announcements."""
         view = self._neighbors.view
-        recovered, self._lost = self._lost - view.lost, view.lost
+        recovered = self._lost - view.lost
+        self._lost = view.lost
         before = set(self._owned)
         self._reconcile()
         if recovered:

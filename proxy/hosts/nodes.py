@@ -36,7 +36,8 @@ def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "")
     for node in nodes:
         address = host_address(node)
         if address and node.spec.podCIDR:
-            key, is_rootless = node.metadata.annotations.get(TUNNEL, ""), ROOTLESS in node.metadata.labels
+            key = node.metadata.annotations.get(TUNNEL, "")
+            is_rootless = ROOTLESS in node.metadata.labels
             machine = Host(address, node.spec.podCIDR, key, is_rootless)
             (here if address == home or is_local(address) else others).append(machine)
     return here, others
@@ -72,7 +73,9 @@ class NodeRoutes:
         node: str = "",
         offline: OfflineAddress | None = None,
     ) -> None:
-        self._place, self._node, self._offline = place, node, offline
+        self._place = place
+        self._node = node
+        self._offline = offline
         self._addresses = addresses
         self._nodes = Informer(client, Node)
         self._wake = asyncio.Event()
@@ -137,5 +140,6 @@ def _routing_fields(node: Node | None) -> tuple[str | bool, ...] | None:
     if node is None or not (machine := host_address(node)):
         return None
     is_ready = meta.condition_is(node.status.conditions, "Ready")
-    key, is_rootless = node.metadata.annotations.get(TUNNEL, ""), ROOTLESS in node.metadata.labels
+    key = node.metadata.annotations.get(TUNNEL, "")
+    is_rootless = ROOTLESS in node.metadata.labels
     return machine, node.spec.podCIDR, zone_of(node), _site(node).address, key, is_rootless, is_ready

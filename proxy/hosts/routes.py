@@ -141,7 +141,8 @@ def own_addresses() -> list[str]:
 
 async def follow(*changed: Callable[[], None]) -> None:
     """Call each of ``changed`` when the routes have changed, as they do with addresses and links. Until canceled."""
-    loop, seen = asyncio.get_running_loop(), _dump()
+    loop = asyncio.get_running_loop()
+    seen = _dump()
     with socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK) as notifications:
         notifications.bind((0, RTMGRP_IPV4_ROUTE))
         while True:

@@ -59,7 +59,8 @@ class Tunnel:
     """The local end of the tunnel. A device that a killed predecessor created is adopted."""
 
     def __init__(self, device: str, key: Key) -> None:
-        self._device, self._key = device, key
+        self._device = device
+        self._key = key
         self._peers: dict[str, Peer] | None = None
 
     def match(self, kernel: "IPRoute", own: str, peers: Sequence[Peer]) -> int:

@@ -25,7 +25,8 @@ class Addresses:
     ) -> None:
         """``node_port_addresses`` returns where to listen for a node port."""
         self._node_port_addresses = node_port_addresses
-        self._redirects, self._report = redirects, report
+        self._redirects = redirects
+        self._report = report
         self._ports: dict[Key, int] = {}  # the port on which the server listens
         self._borrowed: set[Key] = set()
         self._errors: dict[Key, str] = {}

@@ -45,7 +45,9 @@ class ClientConnection(asyncio.Protocol):
     """An HTTP/1.1 connection from a client."""
 
     def __init__(self, state: ServerState, listener: Listener) -> None:
-        self.state, self.listener, self.scheme = state, listener, listener.scheme
+        self.state = state
+        self.listener = listener
+        self.scheme = listener.scheme
         self.transport: Any = None
         self.address = ""
         self.server_name = ""
@@ -94,7 +96,8 @@ class ClientConnection(asyncio.Protocol):
         if self._is_read_closed:
             return None
         if self._is_new:
-            data, self._preface = self._preface + data, b""
+            data = self._preface + data
+            self._preface = b""
             if data.startswith(PREFACE[: len(data)]):
                 return self._start_http2(data)
             self._is_new = False
@@ -149,7 +152,8 @@ class ClientConnection(asyncio.Protocol):
     def _read(self, data: bytes) -> None:
         start = 0
         self._head_bytes = self._head_bytes + len(data) if self._reading is None else 0
-        data, self._line = self._line + data, b""
+        data = self._line + data
+        self._line = b""
         while start < len(data) and not self._is_read_closed:
             try:
                 start = self._feed(data, start)
@@ -168,7 +172,8 @@ class ClientConnection(asyncio.Protocol):
         if self._is_between:
             self._request_line = line = REQUEST_LINE.match(data, start)
             if line is not None:
-                substitute, start = SUBSTITUTE_LINE + line[3], line.end() - len(b"\r\n")
+                substitute = SUBSTITUTE_LINE + line[3]
+                start = line.end() - len(b"\r\n")
             elif data.find(b"\n", start) < 0 and LINE_START.match(data, start):
                 self._line = data[start:]
                 return len(data)
@@ -206,7 +211,9 @@ class ClientConnection(asyncio.Protocol):
 
     def on_message_begin(self) -> None:
         """Called by the parser: a new request begins."""
-        self._reading, self._target, self._is_between = None, b"", False
+        self._reading = None
+        self._target = b""
+        self._is_between = False
 
     def on_url(self, target: bytes) -> None:
         """The target, or a part of it."""
@@ -219,8 +226,11 @@ class ClientConnection(asyncio.Protocol):
         if self._request_line is not None:
             method, target, version = self._request_line.groups()
         else:
-            method, target, version = parser.get_method(), self._target, parser.get_http_version().encode()
-        is_modern, upgrades = version == b"1.1", parser.should_upgrade()
+            method = parser.get_method()
+            target = self._target
+            version = parser.get_http_version().encode()
+        is_modern = version == b"1.1"
+        upgrades = parser.should_upgrade()
         is_last = not (is_modern and parser.should_keep_alive())  # RFC 9112, 9.3: a proxy closes those of HTTP/1.0
         request = Request(method, target, headers, is_modern, is_last, upgrades)
         size = len(target) + len(headers.text)

@@ -63,7 +63,9 @@ class Exchange:
 
     def __init__(self, client: Client, request: Request, error: LocalResponse | None = None) -> None:
         """``error`` is the response that rejects the request, if it is invalid."""
-        self.client, self.request, self._error = client, request, error
+        self.client = client
+        self.request = request
+        self._error = error
         self.outgoing = request
         """The request for the backend. ``request`` stays as the client sent it, except that its path is normalized."""
         self._unsent: list[bytes] = []  # the body not yet sent to a backend; retained while a retry is possible
@@ -104,7 +106,8 @@ class Exchange:
             return self._refuse(LocalResponse(500, "a regular expression of the routes takes too long on this request"))
 
     def _route(self, path: bytes) -> None:
-        request, client = self.request, self.client
+        request = self.request
+        client = self.client
         authority = request.headers.host
         if not HOST.fullmatch(authority):
             return self._refuse(LocalResponse(400, "the Host header must have the form HOST or HOST:PORT"))
@@ -118,7 +121,8 @@ class Exchange:
         if route.private is not None and (refusal := self._check_private(route, host)) is not None:
             return self._refuse(refusal)
         destination = route.pick()
-        self._name, self._filters = destination.target, destination.filters
+        self._name = destination.target
+        self._filters = destination.filters
         if self._filters and (response := self._filter_request()) is not None:
             return self._refuse(response)
         if not self._name:

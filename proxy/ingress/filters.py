@@ -98,7 +98,8 @@ class Rewrite(Filter):
     """Replaces the host or the path of the request."""
 
     def __init__(self, spec: Spec, path_match: Spec) -> None:
-        self._path, self._path_match = spec.get("path"), path_match
+        self._path = spec.get("path")
+        self._path_match = path_match
         host = [{"name": "Host", "value": spec["hostname"]}] if spec.get("hostname") else []
         self._host = RequestHeaderModifier({"set": host}) if host else Filter()
 
@@ -121,7 +122,8 @@ class Redirect(Filter):
     """
 
     def __init__(self, spec: Spec, path_match: Spec) -> None:
-        self._spec, self._path_match = spec, path_match
+        self._spec = spec
+        self._path_match = path_match
 
     def request(self, request: Request, origin: Origin) -> LocalResponse:
         """See Filter."""

@@ -33,7 +33,8 @@ def _add_gateway(planner: Planner, cluster: Cluster, gateway: Gateway, routes: S
     for listener in gateway.listeners:
         by_port[listener.port].append(listener)
     for number, listeners in by_port.items():
-        port, served = find_port(service, number), [listener for listener in listeners if not listener.problem]
+        port = find_port(service, number)
+        served = [listener for listener in listeners if not listener.problem]
         if port is None or not served:
             continue
         # A listener that is not served keeps its hostname, so that a less specific one does not get its requests.

@@ -50,11 +50,13 @@ class Headers:
         self.control: dict[bytes, list[bytes]] = {}
         """The values of the headers that the proxy reads or drops, by their names in lower case."""
         self._entries: list[Header] | None = None
-        kept, position = [], 0
+        kept = []
+        position = 0
         # A match has the LF before its line instead of the one after it. With one more LF in front, its span is
         # therefore that of the whole line in ``text``.
         for line in self._CONTROL_LINE.finditer(b"\n" + text.lower()):
-            name, (start, end) = line[1], line.span()
+            name = line[1]
+            (start, end) = line.span()
             self.control.setdefault(name, []).append(text[start + len(name) + 2 : end - 2])
             if name not in END_TO_END:
                 kept.append(text[position:start])
@@ -65,8 +67,10 @@ class Headers:
     @classmethod
     def of(cls, entries: Iterable[Header]) -> Self:
         """Wrap single headers, as HTTP/2 and filters have them. They are joined into a block only on demand."""
-        headers, is_control = cls(), cls._CONTROL_NAME.fullmatch
-        headers._entries, headers._forwardable = list(entries), None
+        headers = cls()
+        is_control = cls._CONTROL_NAME.fullmatch
+        headers._entries = list(entries)
+        headers._forwardable = None
         for _, value, name in headers._entries:
             if is_control(name):
                 headers.control.setdefault(name, []).append(value)

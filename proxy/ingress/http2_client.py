@@ -33,7 +33,10 @@ class ClientSession(Session):
 
     def __init__(self, state: ServerState, listener: Listener, server_name: str = "") -> None:
         super().__init__()
-        self.state, self.listener, self.scheme, self.server_name = state, listener, listener.scheme, server_name
+        self.state = state
+        self.listener = listener
+        self.scheme = listener.scheme
+        self.server_name = server_name
         self.address = ""
         self.last_active_at = state.clock()
         self._new: list[Http2Exchange] = []

@@ -70,7 +70,8 @@ class Call:
     def send_request(self, exchange: Any, body: Sequence[bytes]) -> None:
         """See exchange.Upstream."""
         self._exchange, self._stream = exchange, self._backend.open(self)
-        request, client = exchange.outgoing, exchange.client
+        request = exchange.outgoing
+        client = exchange.client
         fields = request_fields(request, client.address, client.scheme)
         if (value_of(exchange.request.headers, b"te") or b"").lower() == b"trailers":
             fields.append((b"te", b"trailers"))

@@ -37,7 +37,8 @@ def add_ingresses(
     if not served or service is None or not is_http_service(service):
         return
     access = {meta.key(ingress): _access(ingress, secrets) for ingress in served}
-    default, paths = default_ingress(served), ordered_paths(served)
+    default = default_ingress(served)
+    paths = ordered_paths(served)
     for port in service.spec.ports:
         is_tls = port.name == HTTPS
         redirect = None if is_tls else _redirect_to_tls(service, port)

@@ -36,7 +36,9 @@ class Issuer:
         load: Callable[[str, str], ssl.SSLContext | None],
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self.directory, self._load, self._clock = directory, load, clock
+        self.directory = directory
+        self._load = load
+        self._clock = clock
         self._issued: dict[str, Issued] = {}
         self._problem = ""
 

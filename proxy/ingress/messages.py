@@ -45,7 +45,9 @@ class Response:
     __slots__ = ("headers", "length", "reason", "status")
 
     def __init__(self, status: int, reason: bytes, headers: ResponseHeaders) -> None:
-        self.status, self.reason, self.headers = status, reason, headers
+        self.status = status
+        self.reason = reason
+        self.headers = headers
         declared = headers.control.get(b"content-length")
         is_counted = not any(headers.control.get(b"transfer-encoding", ()))
         self.length = int(declared[0]) if is_counted and declared and declared[0].isdigit() else None
@@ -74,7 +76,8 @@ class LocalResponse(NamedTuple):
 def validate_request(request: Request) -> LocalResponse | None:
     """Return the reason to reject a request, or None. A backend must never parse it differently from the proxy."""
     control = request.headers.control
-    hosts, codings = control.get(b"host", ()), control.get(b"transfer-encoding")
+    hosts = control.get(b"host", ())
+    codings = control.get(b"transfer-encoding")
     if request.method == b"CONNECT":
         return LocalResponse(501, "the CONNECT method is not supported")
     if len(hosts) > 1 or (request.is_modern and not hosts):  # RFC 9112, 3.2
@@ -167,6 +170,7 @@ def chunk(data: bytes) -> bytes:
 
 def serialize_local_response(response: LocalResponse, method: bytes, is_last: bool) -> bytes:
     """Build a complete error response. ``is_last``: the connection ends with it."""
-    reason, headers = HTTPStatus(response.status).phrase.encode(), ResponseHeaders.of(response.all_headers)
+    reason = HTTPStatus(response.status).phrase.encode()
+    headers = ResponseHeaders.of(response.all_headers)
     head = response_head(Response(response.status, reason, headers), CLOSE if is_last else b"")
     return head if method == b"HEAD" else head + response.body

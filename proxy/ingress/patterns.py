@@ -24,7 +24,8 @@ STEPS_MAX = 10**7
 """The same limit for RE2: the size of an expression times the length of the text."""
 SHORT = 256
 """A path of this length takes a few milliseconds at most with two repetitions, unless they are nested."""
-REPETITION, REPEATED_GROUP = re.compile(r"[*+{]"), re.compile(r"\)[*+{]")
+REPETITION = re.compile(r"[*+{]")
+REPEATED_GROUP = re.compile(r"\)[*+{]")
 
 
 class MatchTimeout(Exception):

@@ -95,7 +95,9 @@ class Planner:
 
         ``local_ca`` is the directory of the local CA, if there is one.
         """
-        self.directory, self.lowest_port, self.local_ca = directory, lowest_port, local_ca
+        self.directory = directory
+        self.lowest_port = lowest_port
+        self.local_ca = local_ca
         self._listeners: list[Plan] = []
         self.routers: dict[str, Plan] = {}
         self.targets: dict[str, Plan] = {}
@@ -160,7 +162,8 @@ class Planner:
             return {"backends": backends, "policy": "", "affinity_s": 0, "protocol": protocol}
         if service is None or port is None:
             return {"backends": [], "policy": "", "affinity_s": 0}
-        slices, endpoints = self.directory.slices(key), self.directory.endpoints(key)
+        slices = self.directory.slices(key)
+        endpoints = self.directory.endpoints(key)
         pods = without_silent(backends_of(service, port, slices, endpoints), self.directory.silent)
         return {
             "backends": [[pod.address, pod.port] for pod in pods],

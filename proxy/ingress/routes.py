@@ -90,7 +90,8 @@ class Route:
 def _path_test(path: Mapping[str, str] | None) -> Test:
     if path is None:
         return lambda requested: True
-    kind, value = path["type"], path["value"]
+    kind = path["type"]
+    value = path["value"]
     if kind == "Exact":
         return paths.merge_slashes(value).__eq__
     if kind == "PathPrefix":

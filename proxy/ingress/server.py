@@ -55,7 +55,8 @@ class Listeners:
     """The addresses on which the server listens. ``report`` is called with a line for one that cannot be opened."""
 
     def __init__(self, state: ServerState, report: Callable[[str], None]) -> None:
-        self._state, self._report = state, report
+        self._state = state
+        self._report = report
         self._certificates: dict[str, Certificates] = {}
         self._desired: set[Address] = set()
         self._is_shared = False
@@ -121,16 +122,20 @@ class LoadReporter:
     def __init__(self, writer: asyncio.StreamWriter) -> None:
         self._writer = writer
         self._was_idle = False
-        self._time, self._used = time.monotonic(), time.process_time()
+        self._time = time.monotonic()
+        self._used = time.process_time()
 
     def report(self) -> None:
         """Write the share since the last call, unless it is small again."""
-        time_, used = time.monotonic(), time.process_time()
+        time_ = time.monotonic()
+        used = time.process_time()
         load = (used - self._used) / max(time_ - self._time, 1e-3)
         is_idle = load < IDLE
         if not (is_idle and self._was_idle):
             self._writer.write(f"load {load:.2f}\n".encode())
-        self._was_idle, self._time, self._used = is_idle, time_, used
+        self._was_idle = is_idle
+        self._time = time_
+        self._used = used
 
 
 async def serve(channel: socket.socket) -> None:

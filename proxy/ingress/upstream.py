@@ -63,7 +63,8 @@ class Upstream(asyncio.Protocol):
         """See exchange.Upstream."""
         self.exchange = exchange
         self._has_head = self._keeps_alive = self._ends_with_connection = False
-        request, client = exchange.outgoing, exchange.client
+        request = exchange.outgoing
+        client = exchange.client
         self._sends_chunks = exchange.has_chunks
         head = request_head(request, client.address, client.scheme, CHUNKED if self._sends_chunks else b"")
         if self._sends_chunks:
@@ -160,7 +161,8 @@ class Upstream(asyncio.Protocol):
 
     def on_message_begin(self) -> None:
         """A response begins: interim, final, or unexpected. After an unexpected one the connection is not reused."""
-        self._reason, self._keeps_alive = b"", False
+        self._reason = b""
+        self._keeps_alive = False
 
     def on_status(self, reason: bytes) -> None:
         """The reason phrase, or a part of it."""
@@ -168,7 +170,8 @@ class Upstream(asyncio.Protocol):
 
     def on_headers_complete(self) -> None:
         """The head is complete; the final one determines how the body is delimited."""
-        exchange, status = self.exchange, self._parser.get_status_code()
+        exchange = self.exchange
+        status = self._parser.get_status_code()
         if exchange.has_response:
             return
         block, end = extract_block(self._head, HttpResponseParser)
@@ -176,7 +179,8 @@ class Upstream(asyncio.Protocol):
         headers = self._headers = ResponseHeaders(block)
         if status == SWITCHING:  # see ``data_received``
             return
-        lengths, is_chunked = headers.control.get(b"content-length"), b"transfer-encoding" in headers.control
+        lengths = headers.control.get(b"content-length")
+        is_chunked = b"transfer-encoding" in headers.control
         if status == NO_CONTENT:  # HTTP/2 clients reject it if it has a length
             framing = (b"content-length", b"transfer-encoding")
             headers = ResponseHeaders.of(entry for entry in headers if entry[2] not in framing)
@@ -285,6 +289,7 @@ async def _resolve(host: str) -> list[str]:
 def _unverified_context(protocol: str) -> ssl.SSLContext:
     """An unverified TLS context for pods, whose certificates have no name that the proxy could check."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols([protocol])
     return context

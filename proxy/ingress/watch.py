@@ -61,9 +61,14 @@ class IngressWatch:
 
         ``local_ca`` is the directory of the local CA, and ``dev_names`` returns what ``ctl dev`` currently asks for.
         """
-        self._local_ca, self._dev_names = local_ca, dev_names
-        self._client, self._directory, self._addresses, self._on_first = client, directory, addresses, on_first
-        self._ingresses, self._classes = Informer(client, Ingress), Informer(client, IngressClass)
+        self._local_ca = local_ca
+        self._dev_names = dev_names
+        self._client = client
+        self._directory = directory
+        self._addresses = addresses
+        self._on_first = on_first
+        self._ingresses = Informer(client, Ingress)
+        self._classes = Informer(client, IngressClass)
         self._gateway_api = CustomInformers(client, names.RESOURCES, self.wake)
         self._has_gateways = asyncio.Event()
         self._watches: dict[Scope, tuple[Informer[Any], asyncio.Future[None]]] = {}
@@ -110,7 +115,8 @@ class IngressWatch:
         await self._gateway_api.run()
 
     async def _plan(self, tasks: asyncio.TaskGroup) -> Plan:
-        ingresses, classes = self._ingresses.list(), {obj.metadata.name: obj for obj in self._classes.list()}
+        ingresses = self._ingresses.list()
+        classes = {obj.metadata.name: obj for obj in self._classes.list()}
         gateways = resolve_gateways(self)
         served = (ingress for ingress in ingresses if is_served(ingress, classes))
         secrets = {(ingress.metadata.namespace, *secret) for ingress in served for secret in secrets_of(ingress)}

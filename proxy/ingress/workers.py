@@ -71,9 +71,12 @@ class Workers:
     ) -> None:
         """``on_first`` is called with the address of a backend that has received its first connection, and
         ``on_unavailable`` for an address that cannot be opened, and without a cause when it has been opened."""
-        self._on_first, self._wake, self._on_unavailable = on_first, wake, on_unavailable
+        self._on_first = on_first
+        self._wake = wake
+        self._on_unavailable = on_unavailable
         self._processes_max = max_workers or len(os.sched_getaffinity(0))
-        self._cpus, self._idle = CpuMonitor(), 0.0
+        self._cpus = CpuMonitor()
+        self._idle = 0.0
         self.all = [Worker(self.on_line)]
         self._leaving: set[asyncio.Task[int]] = set()
 

@@ -32,7 +32,9 @@ def parse_packet(packet: bytes) -> FirstConnection | NoResponse | None:
     """Return the event that a logged packet indicates. The packet begins with its IP header."""
     if len(packet) < 20 or packet[0] >> 4 != 4:
         return None
-    protocol, source, content = packet[9], IPv4Address(packet[12:16]), packet[(packet[0] & 0xF) * 4 :]
+    protocol = packet[9]
+    source = IPv4Address(packet[12:16])
+    content = packet[(packet[0] & 0xF) * 4 :]
     if protocol == ICMP:  # it contains the beginning of the packet that caused it
         original = parse_packet(content[ICMP_HEADER_BYTES:])
         return replace(original, is_translated=True) if isinstance(original, NoResponse) else None

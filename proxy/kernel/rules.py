@@ -83,7 +83,8 @@ from knarr.proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PRO
 PRIORITY_OFFSET = 5
 """How far before the usual priority these chains run: Docker's and the host ports' rules also match local addresses."""
 
-DSTNAT, SRCNAT = -100, 100
+DSTNAT = -100
+SRCNAT = 100
 REFUSED_S = 5.0
 """How long the proxy handles the connections from a client's port after a pod has refused one, in seconds."""
 
@@ -201,7 +202,8 @@ class ListenerRules:
         if is_for_pods:
             yield LISTENERS, self.entry[1], b""
         for at, backend in enumerate(() if self.backend_ids else self._turns()):
-            turn, address = struct.pack("=II", at, self.number), nft.ipv4(backend.address)
+            turn = struct.pack("=II", at, self.number)
+            address = nft.ipv4(backend.address)
             yield self.map, turn, address + nft.port(backend.port)
             if is_for_pods:
                 yield HAIRPIN, turn + address, b""
@@ -263,7 +265,8 @@ def create(
     knarr's runtime does that itself. Without ``filters_bridges``, a pod's reply to another pod on its bridge would
     bypass the kernel's translation. Such pods see the host's address.
     """
-    first, source = nft.R0, nft.load_ipv4("source", nft.R0)
+    first = nft.R0
+    source = nft.load_ipv4("source", nft.R0)
     yield nft.add_table(table)
     yield from _sets(table, clients, near)
     yield nft.add_chain(table, "from_outside")
@@ -290,7 +293,8 @@ def create(
 
 def _chains_for_pods(table: str, clients: Sequence[str], filters_bridges: bool) -> list[Request]:
     """Count the connections of pods, and skip backends that fail."""
-    first, log = nft.R0, nft.log_packet(log_group(table))
+    first = nft.R0
+    log = nft.log_packet(log_group(table))
     matches_listener = [*nft.load_original_destination(first), _is_in(LISTENERS, first)]
     to_client = [nft.load_ipv4("destination", first), _is_in(CLIENTS, first)]
     from_client = [nft.load_ipv4("source", first), _is_in(CLIENTS, first), nft.load_source_port(nft.R1)]

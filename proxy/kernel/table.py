@@ -45,7 +45,9 @@ class KernelTable:
     """
 
     def __init__(self, name: str, serves_pods: bool, near: Sequence[str] = ()) -> None:
-        self.name, self.serves_pods, self._near = name, serves_pods, near
+        self.name = name
+        self.serves_pods = serves_pods
+        self._near = near
         self.clients: tuple[str, ...] = ()
         self._filters_bridges = False
         self._socket: Netlink | None = None
@@ -85,7 +87,8 @@ class KernelTable:
         """Update the kernel's table. Raises NetlinkError if the kernel rejects it; the table is then removed."""
         filters_bridges = self._is_filtered()
         if filters_bridges != self._filters_bridges:
-            self._filters_bridges, self._written = filters_bridges, None
+            self._filters_bridges = filters_bridges
+            self._written = None
         try:
             self._write()
         except NetlinkError:
@@ -133,10 +136,8 @@ class KernelTable:
             if not counts:
                 return counts
             for connection in conntrack.connections(kernel):
-                listener, backend = (
-                    (connection.protocol, connection.original_address, connection.original_port),
-                    (connection.server, connection.port),
-                )
+                listener = (connection.protocol, connection.original_address, connection.original_port)
+                backend = (connection.server, connection.port)
                 if connection.is_open and backend in (backends := counts.get(listener, {})):
                     total, is_open = backends[backend]
                     backends[backend] = total, is_open + 1

@@ -147,7 +147,8 @@ def _plan(
     if spec.type == "ExternalName" or spec.clusterIP == "None" or is_for_others(service):
         return
     if slices:
-        slices, endpoints = [slice_ for slice_ in slices if HEADLESS_LABEL not in slice_.metadata.labels], None
+        slices = [slice_ for slice_ in slices if HEADLESS_LABEL not in slice_.metadata.labels]
+        endpoints = None
     for port in spec.ports:
         candidates = _candidates(service, port, slices, endpoints)
         for role, address, number in _addresses(service, port):
@@ -320,7 +321,8 @@ def _from_endpoints(endpoints: Endpoints, port: ServicePort, include_unready: bo
         ]
         for ready, addresses in ((True, subset.addresses), (include_unready, subset.notReadyAddresses)):
             for address in filter(lambda entry: is_ip(entry.ip), addresses):
-                pod, node = _pod(address.targetRef), address.nodeName
+                pod = _pod(address.targetRef)
+                node = address.nodeName
                 candidates += [Endpoint(Backend(address.ip, n, pod, node), ready, ready, False) for n in numbers]
     return candidates
 

@@ -35,7 +35,8 @@ class Enforcer:
         self._filter = PacketFilter(table_of(services, "policy"))
         # The source addresses of a node's connections to its own services.
         self._own = ranges.union(span for cidr in (*services, LOOPBACK) for span in ranges.network(cidr))
-        self._client, self._policies = client, Informer(client, NetworkPolicy)
+        self._client = client
+        self._policies = Informer(client, NetworkPolicy)
         self._others: Sequence[Informer[Any]] = ()
         self._isolation: Isolation | None = None
         self._blocked_clients: dict[str, list[Closed]] = {}
@@ -61,7 +62,8 @@ class Enforcer:
                     ready.set()
                     if following is not None:  # a node may read all pods only while there are policies
                         following.cancel()
-                    following, self._others = None, ()
+                    following = None
+                    self._others = ()
                 elif following is None:
                     following = tasks.create_task(self._watch_selected(ready, note), name="policies' objects")
                 await changed.wait()

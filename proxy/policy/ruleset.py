@@ -35,7 +35,8 @@ from knarr.proxy.policy.table import Rule, Table
 
 ANY = "0.0.0.0"
 PROTOCOLS = {"TCP": 6, "UDP": 17, "SCTP": 132}
-ADDRESS, NODEPORT = (nft.TYPE_IPV4,), (nft.TYPE_PROTO, nft.TYPE_PORT)
+ADDRESS = (nft.TYPE_IPV4,)
+NODEPORT = (nft.TYPE_PROTO, nft.TYPE_PORT)
 DROP, ACCEPT, RETURN = (nft.verdict(code) for code in (nft.DROP, nft.ACCEPT, nft.RETURN))
 
 
@@ -104,7 +105,8 @@ def _match(table: Table, end: str, opening: Opening) -> Rule:
 
 def _service_chains(table: Table, closed: Iterable[Closed]) -> tuple[dict[bytes, str], dict[bytes, str]]:
     """Return the chains of closed listeners by address, protocol and port, and those of node ports without address."""
-    services, nodeports = {}, {}
+    services = {}
+    nodeports = {}
     for listener in closed:
         chain = table.chain("service", listener.clients, [[*table.match("source", listener.clients), DROP]])
         key = nft.protocol(PROTOCOLS[listener.protocol]) + nft.port(listener.port)

@@ -33,7 +33,8 @@ class Conflicts:
     """Turns reports into events. ``find_service`` looks up a Service by its key."""
 
     def __init__(self, events: EventRecorder, find_service: Callable[[str], Service | None]) -> None:
-        self._events, self._find_service = events, find_service
+        self._events = events
+        self._find_service = find_service
         self._pending: dict[tuple[str, tuple[str, str, int]], str] = {}
         self._wake = asyncio.Event()
 
@@ -50,7 +51,8 @@ class Conflicts:
             pending, self._pending = self._pending, {}
             for (key, endpoint), cause in pending.items():
                 explanation = await asyncio.to_thread(explain, endpoint, cause)
-                service, where = self._find_service(key), host_port(*endpoint[1:])
+                service = self._find_service(key)
+                where = host_port(*endpoint[1:])
                 if service is not None and cause:
                     reason = PORT_IN_USE if cause.startswith(IN_USE) else LISTEN_FAILED
                     self._events.warning(service, reason, f"Cannot listen on {where}: {explanation}")

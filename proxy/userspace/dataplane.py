@@ -119,7 +119,8 @@ class DataPlane:
     def hold(self, key: str, endpoints: Collection[tuple[str, str, int]]) -> None:
         """Set the endpoints of a service that the HTTP or DNS server serves. They count like those of listeners."""
         self.redirects.reserve(("held", key), endpoints)
-        before, addresses = self._held.pop(key, set()), {address for _, address, _ in endpoints}
+        before = self._held.pop(key, set())
+        addresses = {address for _, address, _ in endpoints}
         if addresses:
             self._held[key] = addresses
         for address in before.symmetric_difference(addresses):
@@ -161,7 +162,8 @@ class DataPlane:
         if listener.protocol not in ("TCP", "UDP"):
             entry.error = f"{listener.protocol} is not served"
         elif not listener.backends:
-            entry.error, entry.cause = NO_ENDPOINTS, ""
+            entry.error = NO_ENDPOINTS
+            entry.cause = ""
             self._close(entry)
         else:
             entry.error = ""
@@ -249,7 +251,8 @@ class DataPlane:
             self._record_failure(entry, message["error"])
         else:
             self._report(entry, "")
-            entry.error, entry.retry_s = "", RETRY_S
+            entry.error = ""
+            entry.retry_s = RETRY_S
 
     def note_first(self, address: str) -> None:
         """Report that a backend has received its first TCP connection."""

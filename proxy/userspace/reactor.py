@@ -75,7 +75,10 @@ class Reactor:
     def run(self) -> None:
         """Run until ``stop``. An exception in a handler ends the loop: do not continue after a broken invariant."""
         self._running = True
-        handlers, forgotten, poll, soon = self.handlers, self._unregistered, self._epoll.poll, self._soon
+        handlers = self.handlers
+        forgotten = self._unregistered
+        poll = self._epoll.poll
+        soon = self._soon
         while self._running:
             forgotten.clear()
             for fd, events in poll(self._poll_timeout(), EVENTS_PER_POLL):

@@ -43,7 +43,8 @@ RETRY_ACCEPT_S = 0.2
 
 WATCHED = select.EPOLLIN | select.EPOLLOUT | EPOLLRDHUP | select.EPOLLET
 HANGUP = EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
-OUT, READABLE = select.EPOLLOUT, ~select.EPOLLOUT
+OUT = select.EPOLLOUT
+READABLE = ~select.EPOLLOUT
 
 EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 NO_RESPONSE_ERRORS = {errno.EHOSTUNREACH, errno.ETIMEDOUT}
@@ -233,7 +234,10 @@ class End:
             return None  # closed; or the peer's EPOLLOUT will call us
         if self.pipe is not None:
             return self._pump_pipe(self.pipe, peer)
-        buffer, view, receive, send = self.path.buffer, self.path.view, self.sock.recv_into, peer.sock.send
+        buffer = self.path.buffer
+        view = self.path.view
+        receive = self.sock.recv_into
+        send = peer.sock.send
         for _ in range(TURN_READS):
             try:
                 size = receive(buffer)

@@ -41,12 +41,15 @@ class CpuMonitor:
     """Measures the idle time of the host's CPUs, which clients and servers on the same host need too."""
 
     def __init__(self) -> None:
-        self._idle, self._time = _idle_s(), time.monotonic()
+        self._idle = _idle_s()
+        self._time = time.monotonic()
 
     def idle(self) -> float:
         """Return how many were idle on average since the last call; 0 if that was long ago."""
-        before, then = self._idle, self._time
-        self._idle, self._time = _idle_s(), time.monotonic()
+        before = self._idle
+        then = self._time
+        self._idle = _idle_s()
+        self._time = time.monotonic()
         passed = self._time - then
         return (self._idle - before) / passed if 0 < passed < RECENT_S else 0.0
 
@@ -71,7 +74,9 @@ class Worker:
         self.load = 0.0
         """The share of a CPU that it uses."""
         self.has_reported = False
-        self._process, self._reader, self._writer = process, reader, writer
+        self._process = process
+        self._reader = reader
+        self._writer = writer
         self._waiters: deque[asyncio.Future[Message]] = deque()  # callers that wait for a report, in order
 
     def send_message(self, message: Message) -> None:
@@ -131,7 +136,8 @@ class Workers:
         """``on_start`` is called when there is a new first process, which has no listeners yet, and ``on_message`` with
         each report about listeners and backends. ``max_workers`` is the maximum number of processes; 0 means one per
         CPU."""
-        self._on_start, self._on_message = on_start, on_message
+        self._on_start = on_start
+        self._on_message = on_message
         self._processes_max = max_workers or len(os.sched_getaffinity(0))
         self._cpus = CpuMonitor()
         self._first: Worker | None = None
@@ -215,7 +221,8 @@ class Workers:
 
     def _grow(self, tasks: asyncio.TaskGroup) -> None:
         """Start another process if all are busy and a CPU is idle."""
-        workers, idle = self._all(), self._cpus.idle()
+        workers = self._all()
+        idle = self._cpus.idle()
         is_busy = min(worker.load for worker in workers) >= BUSY <= idle
         if is_busy and len(workers) < self._processes_max and not self._is_growing:
             self._is_growing = True

@@ -45,7 +45,8 @@ class Backend:
     def __init__(self, path: Path, map_bytes: int, sync: bool = True) -> None:
         """Open or create the database file in the directory ``path``. Raises StorageError."""
         self._path = path
-        self._map_bytes, self._sync = map_bytes, sync
+        self._map_bytes = map_bytes
+        self._sync = sync
         self.commit_durations = Histogram()
         self._open()
 

@@ -88,7 +88,8 @@ class KeyIndex:
         """
         revs = self._revs
         keys = list(islice(self._sorted.range(start, end), count))
-        later, visible = pack(at + 1), []
+        later = pack(at + 1)
+        visible = []
         for key in keys:
             newest = revs[key][-1]
             rev = newest if newest < later else _visible(revs[key], at)

@@ -68,10 +68,12 @@ def read_slices(store: Store, request: RangeRequest) -> Generator[None, None, tu
 
 def _collect(store: Store, request: RangeRequest, at: int) -> Generator[None, None, list[bytes] | None]:
     """The pieces of the response, or None if revision ``at`` was compacted during the read."""
-    ordered, limit = in_key_order(request), request.limit if request.limit > 0 else None
+    ordered = in_key_order(request)
+    limit = request.limit if request.limit > 0 else None
     pieces: list[bytes] = []
     kvs: list[KeyValue] = []
-    count, keep = 0, _revision_filter(request)
+    count = 0
+    keep = _revision_filter(request)
     start: bytes | None = request.key
     while start is not None:
         if at < store.compact_revision:

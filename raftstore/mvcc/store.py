@@ -186,12 +186,15 @@ class Write:
 
     def put(self, key: bytes, value: bytes, lease: int) -> KeyValue | None:
         """Set a key. Returns its previous pair, or None."""
-        main, prev = self._main, self._store.get(key)
+        main = self._main
+        prev = self._store.get(key)
         kv = KeyValue(key=key, value=value, lease=lease, mod_revision=main)
         if prev is None:
-            kv.create_revision, kv.version = main, 1
+            kv.create_revision = main
+            kv.version = 1
         else:
-            kv.create_revision, kv.version = prev.create_revision, prev.version + 1
+            kv.create_revision = prev.create_revision
+            kv.version = prev.version + 1
         self._add(pack(main, len(self.events)), key, kv.SerializeToString())
         self.events.append(Event(kv, prev, False))
         return prev

@@ -158,18 +158,23 @@ def _run(store: Store, leases: Leases, write: Write, branch: Branch) -> TxnRespo
 def _run_op(store: Store, leases: Leases, write: Write, op: RequestOp) -> ResponseOp:
     response: Any
     if op.HasField("request_put"):
-        name, response = "response_put", execute_put(store, leases, write, op.request_put)
+        name = "response_put"
+        response = execute_put(store, leases, write, op.request_put)
     elif op.HasField("request_delete_range"):
-        name, response = "response_delete_range", execute_delete(leases, write, op.request_delete_range)
+        name = "response_delete_range"
+        response = execute_delete(leases, write, op.request_delete_range)
     else:
-        name, response = "response_range", read_range(store, op.request_range)
+        name = "response_range"
+        response = read_range(store, op.request_range)
     response.header.revision = write.revision
     return ResponseOp(**{name: response})
 
 
 def execute_put(store: Store, leases: Leases, write: Write, put: PutRequest) -> PutResponse:
     """Apply a put that has passed ``check_put``. The caller fills in the response's header."""
-    key, value, lease = put.key, put.value, put.lease
+    key = put.key
+    value = put.value
+    lease = put.lease
     if put.ignore_value or put.ignore_lease:
         current = store.get(key) or _MISSING
         value = current.value if put.ignore_value else value

@@ -19,7 +19,8 @@ class Candidate(RoleState):
 
     def request_votes(self, transfer: bool = False) -> None:
         """Request a vote from every other voter."""
-        core, log = self.core, self.core.log
+        core = self.core
+        log = self.core.log
         pre = self.role is Role.PRE_CANDIDATE
         term = core.term + 1 if pre else core.term
         for voter in sorted(core.quorum.voters - {core.id}):

@@ -95,7 +95,8 @@ class ConfChange:
 
 
 def _apply_changes(conf: ConfState, changes: Sequence[Change]) -> ConfState:
-    voters, learners = set(conf.voters), set(conf.learners)
+    voters = set(conf.voters)
+    learners = set(conf.learners)
     for type, id in changes:
         if not id:
             raise ConfChangeRefused("0 is not a valid member id")

@@ -72,7 +72,8 @@ class Follower(RoleState):
     def on_append(self, m: MsgApp) -> None:
         """Handle AppendEntries (Raft Figure 2)."""
         self._on_leader_contact(m.sender)
-        core, log = self.core, self.core.log
+        core = self.core
+        log = self.core.log
         if m.prev_index < log.committed:
             # A delayed message. Committed entries match every leader's log, so the commit index can be acknowledged.
             self._acknowledge(m, log.committed)
@@ -101,7 +102,9 @@ class Follower(RoleState):
     def on_snapshot(self, m: MsgSnap) -> None:
         """Handle InstallSnapshot (Raft §7): restart the log after the snapshot, unless it already reaches that far."""
         self._on_leader_contact(m.sender)
-        core, log, snapshot = self.core, self.core.log, m.snapshot
+        core = self.core
+        log = self.core.log
+        snapshot = m.snapshot
         if snapshot.index > log.committed:
             if log.term(snapshot.index) == snapshot.term:
                 log.commit_to(snapshot.index)  # the log has all these entries; applying them is cheaper than installing

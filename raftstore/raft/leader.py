@@ -82,7 +82,8 @@ class Leader(RoleState):
         return self.core.quorum.is_active([self.core.id, *active])
 
     def _send_heartbeats(self) -> None:
-        core, round = self.core, self.reads.begin_round(self._ticks)
+        core = self.core
+        round = self.reads.begin_round(self._ticks)
         for id, progress in self.progress.items():
             # Cap the commit index at what the follower has: beyond that it would commit entries that may differ.
             commit = min(progress.match, core.log.committed)
@@ -110,7 +111,8 @@ class Leader(RoleState):
 
     def _check_uncommitted_limit(self, proposals: Sequence[Proposal]) -> None:
         """Enforce the limit of uncommitted bytes. A batch of any size is accepted when nothing else is uncommitted."""
-        bytes_max, uncommitted = self.core.config.uncommitted_bytes_max, self.core.log.uncommitted_bytes
+        bytes_max = self.core.config.uncommitted_bytes_max
+        uncommitted = self.core.log.uncommitted_bytes
         if bytes_max and uncommitted:
             size = sum([len(data) for data, _ in proposals]) + ENTRY_OVERHEAD_BYTES * len(proposals)
             if uncommitted + size > bytes_max:
@@ -125,7 +127,8 @@ class Leader(RoleState):
         change.apply_to(core.conf_state)
 
     def _append(self, proposals: Sequence[Proposal]) -> Index:
-        log, term = self.core.log, self.core.term
+        log = self.core.log
+        term = self.core.term
         start = log.last_index + 1
         log.append([Entry(index, term, data, kind) for index, (data, kind) in enumerate(proposals, start)])
         self._broadcast_due = bool(self.progress)
@@ -169,7 +172,8 @@ class Leader(RoleState):
         """Send one message. Returns whether another one may follow."""
         if progress.is_paused:
             return False
-        core, log = self.core, self.core.log
+        core = self.core
+        log = self.core.log
         prev = progress.next - 1
         prev_term = log.term(prev)
         if prev_term is None:
@@ -188,7 +192,8 @@ class Leader(RoleState):
 
     def _send_notice(self, id: MemberId, progress: Progress) -> None:
         """Send the commit index, unless the follower knows it or will learn it from entries still to be sent."""
-        core, commit = self.core, self.core.log.committed
+        core = self.core
+        commit = self.core.log.committed
         if progress.state is ProgressState.REPLICATE and progress.sent_commit < commit < progress.next:
             progress.sent_commit = commit
             core.send(MsgApp(id, core.id, core.term, commit, core.log.term(commit) or 0, [], commit, silent=True))

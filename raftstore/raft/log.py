@@ -154,7 +154,8 @@ class RaftLog:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries that directly follow the last one."""
         self._entries += entries
-        ends, end = self._ends, self._ends[-1]
+        ends = self._ends
+        end = self._ends[-1]
         for entry in entries:
             end += len(entry.data) + ENTRY_OVERHEAD_BYTES
             ends.append(end)

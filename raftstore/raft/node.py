@@ -100,7 +100,8 @@ class Node(Core):
         """
         super().__init__(config, log, hard_state, conf_state or ConfState(config.voters))
         if log.last_term > self.term:  # crashed between installing a snapshot and saving its term
-            self.term, self.vote = log.last_term, 0
+            self.term = log.last_term
+            self.vote = 0
         self.role_state: Follower | Candidate | Leader
         self._saved = hard_state
         self._ready_in_flight = False
@@ -249,10 +250,13 @@ class Node(Core):
         """Return the work to do now. Each call must be followed by ``advance``."""
         check(not self._ready_in_flight, "every ready is followed by advance")
         self._ready_in_flight = True
-        entries, state = self.log.unstable(), self.hard_state
+        entries = self.log.unstable()
+        state = self.hard_state
         worth_saving = state != self._saved and (entries or self.log.was_reset or state[:2] != self._saved[:2])
         messages = self.take_messages()
-        promises, self.outbox, self.promises = self.outbox + self.promises, [], []
+        promises = self.outbox + self.promises
+        self.outbox = []
+        self.promises = []
         return Ready(
             state if worth_saving else None,
             entries,
@@ -363,7 +367,8 @@ class Node(Core):
     def become_follower(self, term: Term, leader: MemberId) -> None:
         if term != self.term:
             check(term > self.term, "terms only grow", term=term, present=self.term)
-            self.term, self.vote = term, 0
+            self.term = term
+            self.vote = 0
         self.forget_leader()
         self.leader = leader
         self.role_state = Follower(self)

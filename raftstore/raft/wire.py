@@ -30,7 +30,9 @@ def encode(m: Message) -> pb.Message:
 
 def encode_into(wire: pb.Message, m: Message) -> None:
     """Like ``encode``, but fill an existing empty protobuf message, such as one inside a request. This saves a copy."""
-    wire.to, wire.sender, wire.term = m.to, m.sender, m.term
+    wire.to = m.to
+    wire.sender = m.sender
+    wire.term = m.term
     name, fill = _ENCODERS[type(m)]
     body = getattr(wire, name)
     body.SetInParent()  # marks the body as present even if all its fields have default values
@@ -73,7 +75,10 @@ def decode_conf_state(wire: pb.ConfState) -> ConfState:
 
 
 def _encode_append(wire: pb.Append, m: MsgApp) -> None:
-    wire.prev_index, wire.prev_term, wire.commit, wire.silent = m.prev_index, m.prev_term, m.commit, m.silent
+    wire.prev_index = m.prev_index
+    wire.prev_term = m.prev_term
+    wire.commit = m.commit
+    wire.silent = m.silent
     add = wire.entries.add
     for entry in m.entries:
         add(term=entry.term, data=entry.data, kind=entry.kind)

@@ -100,7 +100,8 @@ class _Exchange:
     async def run(self, messages: AsyncIterator[Message]) -> web.StreamResponse:
         """Call the handler and return its response. Raises Aborted."""
         first = await anext(messages, None)
-        decode, behavior = self._handler.request_deserializer, _behavior(self._handler)
+        decode = self._handler.request_deserializer
+        behavior = _behavior(self._handler)
         if self._handler.request_streaming:
             request: Any = _convert_requests(first, messages, decode)
         else:
@@ -117,7 +118,8 @@ class _Exchange:
 
     async def refuse(self, refused: Aborted) -> web.StreamResponse:
         """Send an error in etcd's format. In a started stream it is the last line."""
-        code, text = refused.code.value[0], refused.text
+        code = refused.code.value[0]
+        text = refused.text
         status = HTTPStatus(_HTTP_STATUS.get(refused.code, 500))
         if self._stream is None:
             body = _dump({"error": text, "code": code, "message": text})

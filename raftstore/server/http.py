@@ -111,7 +111,9 @@ def _status(reason: str) -> int:
 def render(member: Member, clients: http2.Server | None) -> str:
     """Build the metrics page."""
     text = Text()
-    state_machine, store, node = member.state_machine, member.store, member.node
+    state_machine = member.state_machine
+    store = member.store
+    node = member.node
     size, used = member.backend.size_bytes()
     id = f"{member.id:x}"
     text.gauge("etcd_server_id", "ID of this member; always 1.", 1, server_id=id)

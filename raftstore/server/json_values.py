@@ -38,7 +38,8 @@ class JsonValues:
 
     def end(self) -> Iterator[Any]:
         """Return the remaining values at the end of the text. Raises ValueError for an invalid or incomplete one."""
-        text, offset = self._text.decode(), 0
+        text = self._text.decode()
+        offset = 0
         self._text.clear()
         while begin := _BEGIN.search(text, offset):
             value, offset = _decode(text, begin.start())

@@ -111,7 +111,8 @@ class KV(rpc.KVServicer):
             return response
         if not validate.is_serializable(request):
             await self._member.linearize()
-        caller, state_machine = identify(self._member, context), self._member.state_machine
+        caller = identify(self._member, context)
+        state_machine = self._member.state_machine
         if state_machine.auth.enabled:
             state_machine.guard.check_txn(caller, request)
         store = self._member.store
@@ -132,13 +133,17 @@ class KV(rpc.KVServicer):
 
 def chunks(header: pb.ResponseHeader, pieces: Iterable[bytes]) -> Iterator[pb.RangeStreamResponse]:
     """Split the response that consists of ``pieces``. The last chunk has ``header``, ``more`` and ``count``."""
-    chunk, size, first = pb.RangeResponse(), 0, True
+    chunk = pb.RangeResponse()
+    size = 0
+    first = True
     for piece in pieces:
         part = pb.RangeResponse.FromString(piece)
         for kv in part.kvs:
             if size >= _CHUNK_BYTES or (first and len(chunk.kvs) == _FIRST_CHUNK_KEYS):
                 yield pb.RangeStreamResponse(range_response=chunk)
-                chunk, size, first = pb.RangeResponse(), 0, False
+                chunk = pb.RangeResponse()
+                size = 0
+                first = False
             chunk.kvs.append(kv)
             size += kv.ByteSize()
     chunk.MergeFrom(pb.RangeResponse(header=header, more=part.more, count=part.count))

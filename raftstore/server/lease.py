@@ -66,7 +66,8 @@ class Lease(rpc.LeaseServicer):
 
     async def _renew(self, id: int, context: grpc.aio.ServicerContext) -> int:
         await self._member.linearize()
-        state_machine, caller = self._member.state_machine, identify(self._member, context)
+        state_machine = self._member.state_machine
+        caller = identify(self._member, context)
         state_machine.auth.check_known(caller)
         state_machine.guard.check_lease_write(caller, id)
         request = pb.LeaseKeepAliveRequest(ID=id)
@@ -78,7 +79,8 @@ class Lease(rpc.LeaseServicer):
     ) -> pb.LeaseTimeToLiveResponse:
         """The remaining and the granted TTL of a lease. A TTL of -1 means that it does not exist."""
         await self._member.linearize()
-        state_machine, caller = self._member.state_machine, identify(self._member, context)
+        state_machine = self._member.state_machine
+        caller = identify(self._member, context)
         state_machine.auth.check_known(caller)
         if request.keys:
             state_machine.guard.check_lease_read(caller, request.ID)

@@ -31,7 +31,9 @@ class Raft(rpc.RaftServicer):
 
     async def Step(self, requests: AsyncIterator[pb.StepRequest], context: grpc.aio.ServicerContext) -> pb.StepResponse:
         """Receive Raft messages from another member until it disconnects. The first request identifies the sender."""
-        member, sender, traffic = self._member, 0, Traffic()
+        member = self._member
+        sender = 0
+        traffic = Traffic()
         async for request in requests:
             if not sender:
                 await self._check(request.sender, request.to, context)
@@ -124,7 +126,8 @@ def _rejection_reason(member: Member, sender: pb.Identity, to: int) -> str:
 
 async def _receive(requests: AsyncIterator[pb.SnapshotRequest], path: Path, size: int) -> None:
     """Write the received data to a new file, durable on return. Raises OSError, also if size or checksum are wrong."""
-    digest, sent = hashlib.sha256(), b""
+    digest = hashlib.sha256()
+    sent = b""
     with path.open("wb") as file:
 
         def write(piece: bytes) -> None:

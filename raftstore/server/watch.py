@@ -257,7 +257,8 @@ def _fragments(pieces: list[bytes], bytes_max: int) -> Iterator[bytes]:
     for piece in pieces:
         if part and size + len(piece) > bytes_max:
             yield b"".join(part)
-            part, size = [], 0
+            part = []
+            size = 0
         part.append(piece)
         size += len(piece)
     yield b"".join(part)

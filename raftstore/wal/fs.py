@@ -81,7 +81,8 @@ class _OSFile:
         os.ftruncate(self._fd, used_bytes)
         if size_bytes > used_bytes:
             portable.extend_file(self._fd, used_bytes, size_bytes)
-        self._filled, self._reserved = used_bytes, size_bytes
+        self._filled = used_bytes
+        self._reserved = size_bytes
 
     def close(self) -> None:
         os.close(self._fd)

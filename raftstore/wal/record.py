@@ -116,7 +116,9 @@ def scan_segment(data: memoryview) -> Scan:
         records.append(record)
         offset = record.end
         if record.ends_batch:
-            end, batch, complete = offset, record.batch, len(records)
+            end = offset
+            batch = record.batch
+            complete = len(records)
     later = max((record.batch for record in _salvage(data, offset, seed)), default=0)
     # The invalid record belongs to batch + 1. A record of a later batch proves that the disk had confirmed it.
     return Scan(records[:complete], end, batch, later > batch + 1)

@@ -176,7 +176,10 @@ class Wal:
             raise
         self.close()
         self._segments.append(segment)
-        self._file, self._offset, self._batch, self._seed = file, len(data), 1, seed
+        self._file = file
+        self._offset = len(data)
+        self._batch = 1
+        self._seed = seed
 
     # -- reading -------------------------------------------------------------------------------------------------
 
@@ -211,7 +214,9 @@ class Wal:
             head = self._check_scan(segment, scan)
             if position and self._batch < head.batch_before:
                 raise _corruption_error(self._segments[position - 1], self._offset)
-            self._offset, self._batch, self._seed = scan.end, scan.batch, head.seed
+            self._offset = scan.end
+            self._batch = scan.batch
+            self._seed = head.seed
             for record in scan.records[1:]:
                 self._replay(record, entries, segment)
             if last:

@@ -81,7 +81,8 @@ def _gated_fields(gates: frozenset[str]) -> frozenset[str]:
 
 
 def _finder(field: Any, gates: frozenset[str]) -> Finder | None:
-    name, inner = f"{field.containing_type.name}.{field.name}", field.message_type
+    name = f"{field.containing_type.name}.{field.name}"
+    inner = field.message_type
     if name in _gated_fields(gates) or name == "Endpoint.deprecatedTopology":
         return _drop
     if name == "EnvVarSource.fileKeyRef":

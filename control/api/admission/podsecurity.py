@@ -58,7 +58,8 @@ def standard_of(labels: Mapping[str, str], mode: str) -> Standard:
 
     An invalid stored label is treated as the strictest level, or the latest version.
     """
-    level, version = labels.get(LABEL + mode), labels.get(f"{LABEL}{mode}-version", "latest")
+    level = labels.get(LABEL + mode)
+    version = labels.get(f"{LABEL}{mode}-version", "latest")
     if level is None:
         return standard_of(labels, "enforce") if mode == "warn" else Standard("privileged")
     return Standard(level if level in LEVELS else "restricted", version if VERSION.fullmatch(version) else "latest")
@@ -67,7 +68,8 @@ def standard_of(labels: Mapping[str, str], mode: str) -> Standard:
 def validate_labels(new: Mapping[str, str], old: Mapping[str, str], errors: FieldErrors) -> None:
     """Report invalid levels and versions, unless the namespace already had them."""
     for mode in MODES:
-        level, version = LABEL + mode, f"{LABEL}{mode}-version"
+        level = LABEL + mode
+        version = f"{LABEL}{mode}-version"
         if level in new and new[level] != old.get(level) and new[level] not in LEVELS:
             errors.invalid(f"metadata.labels[{level}]", new[level], f"must be one of {', '.join(LEVELS)}")
         if version in new and new[version] != old.get(version) and not VERSION.fullmatch(new[version]):

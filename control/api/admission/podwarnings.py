@@ -54,7 +54,8 @@ NO_SELECTOR = "a null labelSelector results in matching no pod"
 
 def of_pod(metadata: ObjectMeta, spec: core.PodSpec, path: str = "") -> Iterator[str]:
     """The warnings for a pod, or for the template at ``path`` (which ends in a dot)."""
-    annotations, at = f"{path}metadata.annotations", f"{path}spec"
+    annotations = f"{path}metadata.annotations"
+    at = f"{path}spec"
     yield from _placement(spec, at)
     yield from _deprecated_keys(annotations, metadata.annotations, DEPRECATED_ANNOTATIONS)
     yield from _volumes(spec, at)
@@ -102,7 +103,8 @@ def fractions(at: str, resources: Mapping[str, Quantity], names: Iterable[str]) 
 
 def _placement(spec: core.PodSpec, at: str) -> Iterator[str]:
     yield from _deprecated_keys(f"{at}.nodeSelector", spec.nodeSelector, DEPRECATED_LABELS)
-    node, required = f"{at}.affinity.nodeAffinity", spec.affinity.nodeAffinity
+    node = f"{at}.affinity.nodeAffinity"
+    required = spec.affinity.nodeAffinity
     for index, term in enumerate(required.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms):
         path = f"{node}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]"
         yield from deprecated_term_labels(path, term)
@@ -117,7 +119,8 @@ def _placement(spec: core.PodSpec, at: str) -> Iterator[str]:
         if not spread.HasField("labelSelector"):
             yield f"{path}.labelSelector: {NO_SELECTOR}"
     for name in ("podAffinity", "podAntiAffinity"):
-        terms, path = getattr(spec.affinity, name), f"{at}.affinity.{name}"
+        terms = getattr(spec.affinity, name)
+        path = f"{at}.affinity.{name}"
         for index, term in enumerate(terms.requiredDuringSchedulingIgnoredDuringExecution):
             if not term.HasField("labelSelector"):
                 yield f"{path}.requiredDuringSchedulingIgnoredDuringExecution[{index}].labelSelector: {NO_SELECTOR}"
@@ -152,7 +155,8 @@ def _container(
     annotated_at: str,
 ) -> Iterator[str]:
     context = container.securityContext
-    seccomp, apparmor = f"{SECCOMP_CONTAINER}{container.name}", f"{APPARMOR_CONTAINER}{container.name}"
+    seccomp = f"{SECCOMP_CONTAINER}{container.name}"
+    apparmor = f"{APPARMOR_CONTAINER}{container.name}"
     if seccomp in annotations and not context.HasField("seccompProfile"):
         yield f"{annotated_at}[{seccomp}]: {SECCOMP}"
     # A pod, unlike a template, has already received the field from the annotation.
@@ -218,13 +222,15 @@ class _Path(NamedTuple):
 
     def overlaps(self, other: _Path) -> bool:
         """Whether both paths are equal, or one is a parent directory of the other."""
-        prefix, other_prefix = f"{self.path}/", f"{other.path}/"
+        prefix = f"{self.path}/"
+        other_prefix = f"{other.path}/"
         return bool(self.path and other.path) and (prefix.startswith(other_prefix) or other_prefix.startswith(prefix))
 
 
 def _volumes(spec: core.PodSpec, at: str) -> Iterator[str]:
     for index, volume in enumerate(spec.volumes):
-        source, path = volume.volumeSource, f"{at}.volumes[{index}]"
+        source = volume.volumeSource
+        path = f"{at}.volumes[{index}]"
         yield from (
             f"{path}.{DISPLAY_NAMES.get(n, n)}: {message}"
             for n, message in DEPRECATED_VOLUMES.items()

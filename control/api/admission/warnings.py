@@ -34,7 +34,8 @@ STORAGE_CLASS = "volume.beta.kubernetes.io/storage-class"
 MOUNT_OPTIONS = "volume.beta.kubernetes.io/mount-options"
 INGRESS_CLASS = "kubernetes.io/ingress.class"
 RECYCLE = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning."
-TOPOLOGY_HINTS, TOPOLOGY_MODE = "service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"
+TOPOLOGY_HINTS = "service.kubernetes.io/topology-aware-hints"
+TOPOLOGY_MODE = "service.kubernetes.io/topology-mode"
 
 
 def deprecations(kind: Kind) -> list[str]:

@@ -45,9 +45,12 @@ class Budget:
     """The cost that the expressions of one schema or policy have spent on a request."""
 
     def __init__(self) -> None:
-        self.cost, self.seconds = 0, 0.0
-        self._cost_max, self._seconds_max = REQUEST_COST_MAX, REQUEST_S_MAX
-        self._next_tick, self._clock = TICK_COST, time.thread_time()
+        self.cost = 0
+        self.seconds = 0.0
+        self._cost_max = REQUEST_COST_MAX
+        self._seconds_max = REQUEST_S_MAX
+        self._next_tick = TICK_COST
+        self._clock = time.thread_time()
 
     def spend(self, cost: int) -> None:
         """Charge ``cost`` before the work is done. Raises CostLimitExceeded."""
@@ -68,7 +71,8 @@ class Budget:
 
     def run(self, expression: Callable[..., T], *args: object) -> T:
         """Call a function within the limits of one expression. A variable that it evaluates has limits of its own."""
-        cost_left, seconds_left = self._cost_max - self.cost, self._seconds_max - self.seconds
+        cost_left = self._cost_max - self.cost
+        seconds_left = self._seconds_max - self.seconds
         self._cost_max, self._seconds_max = self.cost + EXPRESSION_COST_MAX, self.seconds + EXPRESSION_S_MAX
         token = _budget.set(self)
         try:

@@ -56,7 +56,8 @@ def check(text: str, variables: Scope) -> CheckResult:
 
     An entry of ``variables`` whose name ends in ``{}`` is a type of objects that the expression may construct.
     """
-    checker, tree = _Checker(variables), parse(text)
+    checker = _Checker(variables)
+    tree = parse(text)
     type_ = Budget().run(checker.check, tree, variables)
     if checker.errors:
         raise ExpressionError("\n".join(format_error(text, *error) for error in sorted(checker.errors)[:ERRORS_MAX]))
@@ -136,7 +137,8 @@ class _Checker:
         return optional_of(field) if is_optional or node.kind == "maybe" else field
 
     def _call(self, node: Node, scope: Scope) -> Type:
-        errors, matching = len(self.errors), self.overloads.setdefault(id(node), [])
+        errors = len(self.errors)
+        matching = self.overloads.setdefault(id(node), [])
         if node.value == "format" and node.parts and node.parts[-1].kind == "list":
             node = node._replace(parts=(*node.parts[:-1], node.parts[-1]._replace(value="mixed")))
         types = [self.check(part, scope) for part in node.parts]
@@ -200,7 +202,8 @@ class _Checker:
         if type_ is None or (dot and type_.fields):
             return self._undeclared_error(node)
         for entry in node.parts:
-            name, actual = entry.parts[0].value, self._entry_value(entry, scope)
+            name = entry.parts[0].value
+            actual = self._entry_value(entry, scope)
             expected = type_.fields(name) if type_.fields else DYN
             self._expect(entry, expected or self._error(entry, f"undefined field '{name}'"), actual)
         return Type(node.value, fields=type_.fields or (lambda _: DYN))

@@ -26,7 +26,8 @@ UNBOUNDED = 2**64 - 1
 SCALARS = ("bool", "int", "uint", "double", "duration", "timestamp")
 STRINGS = ("string", "bytes")
 CONSTANT_EQUALITY = ("net.IP", "net.CIDR", "kubernetes.Quantity", "kubernetes.Semver")
-KEYS, ITEMS = "@keys", "@items"
+KEYS = "@keys"
+ITEMS = "@items"
 FORMAT_PATTERN_COST = 32
 
 
@@ -54,13 +55,15 @@ def estimate_cost(checked: CheckResult, root: Type) -> int:
 
 class _Estimator:
     def __init__(self, checked: CheckResult, root: Type) -> None:
-        self._checked, self._root = checked, root
+        self._checked = checked
+        self._root = root
 
     def estimate(self, node: Node, variables: Variables) -> Estimate:
         result = self._macro(node, variables) if node.kind == "macro" else self._operation(node, variables)
         if result.size is not None and node.kind != "name":
             return result
-        size, type_ = self._size_at(result.path), self._type(node)
+        size = self._size_at(result.path)
+        type_ = self._type(node)
         if size is None and (type_.params[0] if type_.name == "optional_type" else type_).name in SCALARS:
             size = 1
         return result if size is None else result._replace(size=size)
@@ -109,8 +112,10 @@ class _Estimator:
         """The estimate for one overload, without the cost of the arguments."""
         if not args:
             return Estimate(1)
-        first, sizes = args[0], [arg.bound for arg in args]
-        receiver, type_ = overload.params[0].name, self._type(node.parts[0])
+        first = args[0]
+        sizes = [arg.bound for arg in args]
+        receiver = overload.params[0].name
+        type_ = self._type(node.parts[0])
         item = Estimate(0, self._size_at((*first.path, ITEMS)) if first.path else None)
         match node.value:
             case "dyn":
@@ -141,7 +146,8 @@ class _Estimator:
                 return body._replace(cost=cost, path=())
             return Estimate(cost + source.cost + 2 + (macro == "optMap"), UNBOUNDED)
         key_size, item_size = source.entries or (None, None)
-        key, item = Estimate(0, key_size, (*source.path, KEYS)), Estimate(0, item_size, (*source.path, ITEMS))
+        key = Estimate(0, key_size, (*source.path, KEYS))
+        item = Estimate(0, item_size, (*source.path, ITEMS))
         is_over_items = len(names) == 1 and self._type(node.parts[0]).name == "list"
         variables = {**variables, **dict(zip(names, [item] if is_over_items else [key, item], strict=False))}
         steps = [self.estimate(part, variables) for part in node.parts[1:]]

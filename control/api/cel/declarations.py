@@ -71,7 +71,8 @@ ADMISSION = {
     "authorizer": Type(f"{PREFIX}.Authorizer"),
     "authorizer.requestResource": Type(f"{PREFIX}.ResourceCheck"),
 }
-OBJECT, JSON_PATCH = Type("Object"), object_of("JSONPatch", **_strings("op from path"), value=DYN)
+OBJECT = Type("Object")
+JSON_PATCH = object_of("JSONPatch", **_strings("op from path"), value=DYN)
 MUTATION = {"Object{}": OBJECT, "JSONPatch{}": JSON_PATCH}
 RESULTS = {
     "condition": (BOOL,),
@@ -116,7 +117,8 @@ def validate_expression(text: str, purpose: str, scope: Scope, path: str, errors
     """Check an expression that has one of the purposes of ``RESULTS``. Returns its type."""
     if purpose == "message":
         scope = {name: type_ for name, type_ in scope.items() if not name.startswith("authorizer")}
-    checked, expected = _try_check(text, scope, path, errors), RESULTS[purpose]
+    checked = _try_check(text, scope, path, errors)
+    expected = RESULTS[purpose]
     if checked is not None and expected and checked.type not in expected:
         description = expected[0] if len(expected) == 1 else f"one of [{' '.join(map(str, expected))}]"
         errors.invalid(path, text, f"must evaluate to {description} but got {checked.type}")

@@ -128,11 +128,13 @@ def _select(node: Node) -> Code:
 
 
 def _call(node: Node) -> Code:
-    name, is_method = node.value, node.kind == "method"
+    name = node.value
+    is_method = node.kind == "method"
     if is_method and name in ("or", "orValue") and len(node.parts) == 2:
         return _or_else(node)
     codes = [_compile(part) for part in node.parts]
-    runs, cost = [code.run for code in codes], sum(code.cost for code in codes) + 1
+    runs = [code.run for code in codes]
+    cost = sum(code.cost for code in codes) + 1
     if name in ("_==_", "_!=_"):
         return Code(_equality(runs[0], runs[1], name == "_==_"), cost)
 
@@ -214,7 +216,8 @@ def _decide(decisive: bool, tests: Iterable[Function], scope: Scope) -> bool:
 
 def _logic(node: Node) -> Code:
     first, cost = _compile(node.parts[0])
-    tests, decisive = [first, *map(_compile_metered, node.parts[1:])], node.value == "||"
+    tests = [first, *map(_compile_metered, node.parts[1:])]
+    decisive = node.value == "||"
     return Code(lambda scope: _decide(decisive, tests, scope), cost)
 
 
@@ -272,7 +275,8 @@ def _macro(node: Node) -> Code:
     predicate = _compile_metered(node.parts[1], 1) if len(node.parts) == 3 else None
 
     def run(outer: Scope) -> Any:
-        container, scope = receiver(outer), {**outer}
+        container = receiver(outer)
+        scope = {**outer}
         steps = _steps(container, names, scope)
         if predicate is not None:
             steps = (step for step in steps if _boolean(predicate(scope)))

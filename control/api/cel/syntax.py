@@ -83,7 +83,8 @@ def parse(text: str) -> Node:
 def format_error(text: str, at: int, message: str) -> str:
     """Format an error with its source line, and a caret below the offset ``at``."""
     start = text.rfind("\n", 0, at) + 1
-    line, number = text[start:].partition("\n")[0], text.count("\n", 0, at) + 1
+    line = text[start:].partition("\n")[0]
+    number = text.count("\n", 0, at) + 1
     return f"ERROR: <input>:{number}:{at - start + 1}: {message}\n | {line}\n | {'.' * (at - start)}^"
 
 
@@ -100,7 +101,9 @@ class _Parser:
     def __init__(self, text: str) -> None:
         self._text = text
         self._tokens = (token for token in TOKEN.finditer(text) if token.lastgroup != "space")
-        self._kind, self._word, self._at = "", "", 0
+        self._kind = ""
+        self._word = ""
+        self._at = 0
         self._next()
 
     def parse_all(self) -> Node:
@@ -110,7 +113,8 @@ class _Parser:
         return node
 
     def _next(self) -> str:
-        word, token = self._word, next(self._tokens, None)
+        word = self._word
+        token = next(self._tokens, None)
         self._kind, self._word, self._at = (
             (str(token.lastgroup), token[0], token.start()) if token else ("end", "<EOF>", len(self._text))
         )
@@ -136,7 +140,8 @@ class _Parser:
         return Node(kind, at, value, parts, depth)
 
     def _expression(self) -> Node:
-        node, at = self._binary(1), self._at
+        node = self._binary(1)
+        at = self._at
         if not self._accept("?"):
             return node
         then = self._binary(1)
@@ -146,7 +151,8 @@ class _Parser:
     def _binary(self, min_precedence: int) -> Node:
         node = self._unary()
         while (level := PRECEDENCE.get(self._word, 0)) >= min_precedence:
-            at, symbol = self._at, self._next()
+            at = self._at
+            symbol = self._next()
             operands = [node, self._binary(level + 1)]
             if symbol in ("&&", "||"):
                 while self._accept(symbol):
@@ -159,7 +165,8 @@ class _Parser:
     def _unary(self) -> Node:
         if self._word not in ("!", "-"):
             return self._member(self._primary())
-        at, sign = self._at, self._next()
+        at = self._at
+        sign = self._next()
         if sign == "-" and self._kind in ("int", "double") and self._word[-1] not in "uU":
             return self._member(self._number(at, -1))
         return self._node("call", at, f"{sign}_", self._unary())
@@ -191,8 +198,10 @@ class _Parser:
         return Node("literal", self._at, self._field())
 
     def _method(self, receiver: Node, name: str) -> Node:
-        at, _ = self._at, self._next()
-        args, prefix = self._parse_items(")", self._expression), dotted_name(receiver)
+        at = self._at
+        _ = self._next()
+        args = self._parse_items(")", self._expression)
+        prefix = dotted_name(receiver)
         count = 1 if (prefix, name, len(args)) == ("cel", "bind", 3) else MACROS.get((name, len(args)), 0)
         if not count:
             if f"{prefix}.{name}" in OVERLOADS:
@@ -232,7 +241,8 @@ class _Parser:
         return self._function(name) if self._word == "(" else Node("name", at, name)
 
     def _function(self, name: str) -> Node:
-        at, _ = self._at, self._next()
+        at = self._at
+        _ = self._next()
         args = self._parse_items(")", self._expression)
         if name != "has" or len(args) != 1:
             return self._node("call", at, name, *args)
@@ -244,7 +254,8 @@ class _Parser:
         is_optional = self._accept("?")
         if read_key is None:
             return self._node("entry", self._at, is_optional, self._expression())
-        key, at = read_key(), self._at
+        key = read_key()
+        at = self._at
         self._expect(":")
         return self._node("entry", at, is_optional, key, self._expression())
 
@@ -264,15 +275,19 @@ class _Parser:
                 raise self._error(at, "invalid double literal")
             return Node("literal", at, sign * double)
         word = self._next()
-        digits, is_unsigned = word.rstrip("uU"), word[-1] in "uU"
+        digits = word.rstrip("uU")
+        is_unsigned = word[-1] in "uU"
         number = sign * int(digits, 16 if "x" in digits else 10) if len(digits) < 100 else UINT_MAX + 1
         if not INT_MIN <= number <= (UINT_MAX if is_unsigned else INT_MAX):
             raise self._error(at, f"invalid {'uint' if is_unsigned else 'int'} literal")
         return Node("literal", at, Uint(number) if is_unsigned else number)
 
     def _string(self) -> str | bytes:
-        at, is_raw, word = self._at, self._kind == "raw", self._next()
-        quoted, is_bytes = word.lstrip("bBrR"), word[0] in "bB"
+        at = self._at
+        is_raw = self._kind == "raw"
+        word = self._next()
+        quoted = word.lstrip("bBrR")
+        is_bytes = word[0] in "bB"
         width = 3 if quoted[:3] in ("'''", '"""') else 1
         body = quoted[width:-width].replace("\r\n", "\n").replace("\r", "\n")
         try:

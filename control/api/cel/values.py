@@ -15,7 +15,9 @@ from knarr.control.api.cel.budget import ExpressionError, spend
 
 C = TypeVar("C", bound=type)
 
-INT_MIN, INT_MAX, UINT_MAX = -(2**63), 2**63 - 1, 2**64 - 1
+INT_MIN = -(2**63)
+INT_MAX = 2**63 - 1
+UINT_MAX = 2**64 - 1
 SECOND = 10**9
 ESCAPES = {"underscores": "__", "dot": ".", "dash": "-", "slash": "/"}
 _KEYWORDS = """

@@ -26,7 +26,8 @@ SCHEDULED = "Scheduled"
 
 def reference_to(obj: ApiObject, field_path: str = "") -> core.ObjectReference:
     """A reference to ``obj``, or with ``field_path`` to a part of it (``spec.containers{web}``)."""
-    kind, metadata = by_message(obj), obj.metadata
+    kind = by_message(obj)
+    metadata = obj.metadata
     reference = core.ObjectReference(
         kind=kind.kind,
         apiVersion=kind.api_version,

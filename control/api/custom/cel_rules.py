@@ -49,13 +49,17 @@ def unevaluated_rules(schema: Schema, path: str = "") -> Iterator[str]:
 
 def _field_path(schema: Schema, text: str) -> str | None:
     """A rule's ``fieldPath`` as errors show it. None if it does not refer to a field of the schema."""
-    path, at = "", 0
+    path = ""
+    at = 0
     while step := PATH_STEP.match(text, at):
-        name, at = step[1] or re.sub(r"\\(.)", r"\1", step[2]), step.end()
+        name = step[1] or re.sub(r"\\(.)", r"\1", step[2])
+        at = step.end()
         if name in schema.get("properties", ()):
-            path, schema = f"{path}.{name}", schema["properties"][name]
+            path = f"{path}.{name}"
+            schema = schema["properties"][name]
         elif isinstance(schema.get("additionalProperties"), dict):
-            path, schema = f"{path}[{name}]", schema["additionalProperties"]
+            path = f"{path}[{name}]"
+            schema = schema["additionalProperties"]
         else:
             return None
     return path if at == len(text) else None
@@ -189,7 +193,8 @@ def check_rules(
 
     If ``ratchets``, an unchanged value that violates a rule without ``oldSelf`` causes only a warning.
     """
-    budget, stack = Budget(), [_Value(value_of(new, schema), value_of(old, schema), schema, path)]
+    budget = Budget()
+    stack = [_Value(value_of(new, schema), value_of(old, schema), schema, path)]
     while stack:
         value = stack.pop()
         rules = value.schema.get(RULES, ()) if value.new is not None else ()
@@ -206,7 +211,8 @@ def check_rules(
 def _child_values(value: _Value) -> Iterator[_Value]:
     new, old, schema, path, _ = value
     if isinstance(new, dict):
-        before, properties = old if isinstance(old, dict) else {}, schema.get("properties", {})
+        before = old if isinstance(old, dict) else {}
+        properties = schema.get("properties", {})
         for key, item in new.items():
             if isinstance(child := properties.get(key, schema.get("additionalProperties")), dict):
                 item_path = f"{path}.{key}".removeprefix(".") if key in properties else f"{path}[{key}]"
@@ -222,7 +228,8 @@ def _title(rule: Schema) -> str:
 
 def _check_rule(rule: Schema, value: _Value, budget: Budget, errors: FieldErrors, ratchets: bool) -> None:
     """Raises CostLimitExceeded."""
-    names, old = _names_in(rule["rule"]), value.old
+    names = _names_in(rule["rule"])
+    old = value.old
     if rule.get("optionalOldSelf"):
         old = NONE if old is None else Optional(old)
     if names is None or (old is None and "oldSelf" in names):

@@ -67,7 +67,8 @@ def type_of(schema: Schema, name: str, named: Mapping[str, Schema] | None = None
         item = type_of(items, f"{name}.@idx", named)
         return item and list_of(item, schema.get("maxItems", (REQUEST_BYTES_MAX - 2) // (bytes_min(items) + 1)))
     if type_ == "object" and isinstance(values := schema.get("additionalProperties"), dict):
-        value, size = type_of(values, f"{name}.@elem", named), (REQUEST_BYTES_MAX - 2) // (bytes_min(values) + 6)
+        value = type_of(values, f"{name}.@elem", named)
+        size = (REQUEST_BYTES_MAX - 2) // (bytes_min(values) + 6)
         return value and map_of(STRING.with_size(0), value, schema.get("maxProperties", size))
     if type_ != "object":
         return SCALARS[type_].with_size(0) if type_ in SCALARS else None
@@ -105,7 +106,8 @@ def value_of(data: JSON, schema: Schema) -> Any:
     if not schema:  # such as managedFields, which are often most of an object
         return data
     if isinstance(data, dict):
-        properties, others = schema.get("properties", {}), schema.get("additionalProperties")
+        properties = schema.get("properties", {})
+        others = schema.get("additionalProperties")
         others = others if isinstance(others, dict) else {}
         return {
             key: value_of(item, properties.get(key, others))

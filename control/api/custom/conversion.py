@@ -44,7 +44,8 @@ def build_review(versions: Sequence[str], desired: str, uid: str, objects: Seque
 
 def parse_response(review: Mapping[str, Any], body: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the objects in the response to ``review``, in request order. Raises ValueError."""
-    request, response = review["request"], body.get("response")
+    request = review["request"]
+    response = body.get("response")
     for name in ("apiVersion", "kind"):
         if body.get(name) != review[name]:
             raise ValueError(f"expected a ConversionReview of {review['apiVersion']}, got {name} {body.get(name)!r}")

@@ -12,7 +12,8 @@ from typing import Any
 
 from knarr.control.api.serialization.scalars import JSON
 
-LIST_TYPE, LIST_KEYS = "x-kubernetes-list-type", "x-kubernetes-list-map-keys"
+LIST_TYPE = "x-kubernetes-list-type"
+LIST_KEYS = "x-kubernetes-list-map-keys"
 ABSENT: Any = object()
 """Stands for the previous version of a value that has none. Unlike None, it is not a JSON value."""
 
@@ -40,12 +41,14 @@ def is_unchanged(new: JSON, old: JSON, schema: Mapping[str, Any]) -> bool:
     if old is ABSENT:
         return False
     if isinstance(new, dict) and isinstance(old, dict):
-        properties, others = schema.get("properties", {}), schema.get("additionalProperties")
+        properties = schema.get("properties", {})
+        others = schema.get("additionalProperties")
         others = others if isinstance(others, dict) else {}
         return new.keys() == old.keys() and all(
             is_unchanged(item, old[name], properties.get(name, others)) for name, item in new.items()
         )
     if isinstance(new, list) and isinstance(old, list):
-        previous, items = old_items(new, old, schema) if schema.get(LIST_KEYS) else old, schema.get("items", {})
+        previous = old_items(new, old, schema) if schema.get(LIST_KEYS) else old
+        items = schema.get("items", {})
         return len(new) == len(old) and all(is_unchanged(*pair, items) for pair in zip(new, previous, strict=True))
     return bool(new == old) and isinstance(new, bool) == isinstance(old, bool)

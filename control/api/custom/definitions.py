@@ -102,10 +102,12 @@ def kinds_of(definition: CustomResourceDefinition) -> tuple[Kind, ...]:
 
 def kind_of(definition: CustomResourceDefinition, version: CustomResourceDefinitionVersion) -> Kind:
     """The kind that one version of a definition defines."""
-    spec, names = definition.spec, definition.status.acceptedNames
+    spec = definition.spec
+    names = definition.status.acceptedNames
     storage = next((candidate.name for candidate in spec.versions if candidate.storage), version.name)
     message = message_class(message_name(spec.group, version.name, names.kind))
-    webhook, classes = None, {}
+    webhook = None
+    classes = {}
     if spec.conversion.strategy == "Webhook":
         webhook = spec.conversion.webhook
         classes = {
@@ -139,7 +141,8 @@ def is_named(definition: CustomResourceDefinition, name: str) -> bool:
 
     It may be the plural, singular, short name, kind or category, alone or with ``.GROUP`` or ``.VERSION.GROUP``.
     """
-    names, group = definition.status.acceptedNames, definition.spec.group
+    names = definition.status.acceptedNames
+    group = definition.spec.group
     known = {names.plural, names.singular, names.kind.lower(), *names.shortNames, *names.categories}
     first, _, suffix = name.lower().partition(".")
     return first in known and suffix in ("", group, *(f"{item.name}.{group}" for item in definition.spec.versions))

@@ -49,11 +49,14 @@ def accept_names(definition: CustomResourceDefinition, others: Iterable[CustomRe
 
     A definition keeps the names that it already has, and cannot take a name that one of ``others`` uses.
     """
-    requested, accepted = definition.spec.names, definition.status.acceptedNames
+    requested = definition.spec.names
+    accepted = definition.status.acceptedNames
     resources, kinds = _names_in_use(definition.spec.group, others)
-    reason, message = "", ""
+    reason = ""
+    message = ""
     for field in (*RESOURCES, *KINDS):
-        value, current = getattr(requested, field), getattr(accepted, field)
+        value = getattr(requested, field)
+        current = getattr(accepted, field)
         names = [value] if isinstance(value, str) else value
         current_names = [current] if isinstance(current, str) else current
         conflicts = [

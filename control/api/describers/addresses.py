@@ -50,10 +50,8 @@ def describe_ingress_class(
     ingress_class: IngressClass, recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
     """The controller, and the object with its parameters."""
-    lines, parameters = (
-        [*head(ingress_class), f"Controller:\t{ingress_class.spec.controller}"],
-        ingress_class.spec.parameters,
-    )
+    lines = [*head(ingress_class), f"Controller:\t{ingress_class.spec.controller}"]
+    parameters = ingress_class.spec.parameters
     if ingress_class.spec.HasField("parameters"):
         group = [f"APIGroup:\t{parameters.aPIGroup}"] if parameters.HasField("aPIGroup") else []
         lines += ["Parameters:", *indent_lines(1, [*group, f"Kind:\t{parameters.kind}", f"Name:\t{parameters.name}"])]
@@ -62,10 +60,8 @@ def describe_ingress_class(
 
 def describe_service_cidr(service_cidr: ServiceCIDR, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
     """The ranges, and whether they are in use."""
-    lines, columns = (
-        [*head(service_cidr), f"CIDRs:\t{', '.join(service_cidr.spec.cidrs)}"],
-        ("Type", "Status", "LastTransitionTime"),
-    )
+    lines = [*head(service_cidr), f"CIDRs:\t{', '.join(service_cidr.spec.cidrs)}"]
+    columns = ("Type", "Status", "LastTransitionTime")
     rows = [
         (e.type, e.status, timestamp(e.lastTransitionTime), e.reason, e.message) for e in service_cidr.status.conditions
     ]

@@ -50,7 +50,8 @@ def describe_autoscaler(
 
 def _metric(metric: MetricSpec, current: MetricStatus | None) -> str:
     source, measured = measurement(metric, current)
-    target, title = source.target, _title(metric, source)
+    target = source.target
+    title = _title(metric, source)
     if target.HasField("averageUtilization"):
         current_text = (
             f"{measured.averageUtilization}% ({measured.averageValue.string})" if measured is not None else UNKNOWN

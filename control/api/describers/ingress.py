@@ -28,7 +28,8 @@ def describe_ingress(
     ingress: Ingress, services: BackendServices, recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
     """The complete description of an ingress."""
-    meta, spec = ingress.metadata, ingress.spec
+    meta = ingress.metadata
+    spec = ingress.spec
     default = _backend(spec.defaultBackend, services) if spec.HasField("defaultBackend") else "<default>"
     rules = [line for rule in spec.rules for line in _rule(rule, services)]
     return [
@@ -67,7 +68,8 @@ def _backend(backend: IngressBackend, services: BackendServices) -> str:
     if backend.HasField("resource"):
         resource = backend.resource
         return f"APIGroup: {resource.apiGroup}, Kind: {resource.kind}, Name: {resource.name}"
-    name, backend_port = backend.service.name, backend.service.port
+    name = backend.service.name
+    backend_port = backend.service.port
     endpoints = services[name]
     if endpoints is None:
         return f'{name}:{backend_port.name or backend_port.number} (<error: services "{name}" not found>)'

@@ -69,7 +69,8 @@ def _indexes(text: str) -> str:
 
 def describe_cron_job(owner: CronJob, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
     """A CronJob: its schedule, its job template and its running jobs."""
-    spec, job = owner.spec, owner.spec.jobTemplate.spec
+    spec = owner.spec
+    job = owner.spec.jobTemplate.spec
     deadline = f"{spec.startingDeadlineSeconds}s" if spec.HasField("startingDeadlineSeconds") else UNSET
     return [
         *head(owner),

@@ -43,7 +43,8 @@ def scopes(quota: core.ResourceQuota, gap: str) -> Lines:
 
 def amounts(quota: core.ResourceQuota) -> Lines:
     """A line for each resource of a quota."""
-    hard, used = quota.status.hard, quota.status.used
+    hard = quota.status.hard
+    used = quota.status.used
     return [f"{name}\t{used[name].string if name in used else '0'}\t{hard[name].string}" for name in sorted(hard)]
 
 
@@ -81,10 +82,14 @@ def describe_priority_class(class_: PriorityClass, recent_events: Sequence[core.
 
 def describe_budget(budget: PodDisruptionBudget, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
     """A PodDisruptionBudget: its limit, and the current state."""
-    spec, status, meta = budget.spec, budget.status, budget.metadata
-    title, bound = "Min available", spec.minAvailable
+    spec = budget.spec
+    status = budget.status
+    meta = budget.metadata
+    title = "Min available"
+    bound = spec.minAvailable
     if spec.HasField("maxUnavailable"):
-        title, bound = "Max unavailable", spec.maxUnavailable
+        title = "Max unavailable"
+        bound = spec.maxUnavailable
     return [
         f"Name:\t{meta.name}",
         f"Namespace:\t{meta.namespace}",

@@ -34,7 +34,8 @@ def describe_service_account(
     account: core.ServiceAccount, recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
     """Describe a service account and its image pull secrets."""
-    meta, names = account.metadata, [secret.name for secret in account.imagePullSecrets] or [NONE]
+    meta = account.metadata
+    names = [secret.name for secret in account.imagePullSecrets] or [NONE]
     pulls = [f"Image pull secrets:\t{names[0]}", *(f"                   \t{name}" for name in names[1:])]
     name, *labels = _head(account)
     return [name, f"Namespace:\t{meta.namespace}", *labels, *pulls, *events(recent_events, now_s)]

@@ -53,7 +53,8 @@ def _ingress(entry: core.LoadBalancerIngress) -> str:
 
 
 def _port(port: core.ServicePort, slices: Sequence[EndpointSlice]) -> Lines:
-    name, protocol = port.name or UNSET, port.protocol or "TCP"
+    name = port.name or UNSET
+    protocol = port.protocol or "TCP"
     lines = [f"Port:\t{name}\t{port.port}/{protocol}", f"TargetPort:\t{int_or_string(port.targetPort)}/{protocol}"]
     if port.nodePort:
         lines.append(f"NodePort:\t{name}\t{port.nodePort}/{protocol}")

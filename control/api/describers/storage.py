@@ -86,7 +86,8 @@ def _condition(term: core.NodeSelectorRequirement) -> str:
 
 def describe_storage_class(class_: StorageClass, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
     """A StorageClass: its provisioner and its settings."""
-    annotations, options = visible_annotations(class_.metadata), class_.mountOptions
+    annotations = visible_annotations(class_.metadata)
+    options = class_.mountOptions
     expansion = str(class_.allowVolumeExpansion) if class_.HasField("allowVolumeExpansion") else UNSET
     return [
         f"Name:\t{class_.metadata.name}",

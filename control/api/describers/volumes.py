@@ -40,7 +40,8 @@ def volume_source(volume: core.VolumeSource | core.PersistentVolumeSource) -> Li
     fields = volume.ListFields()
     if not fields:
         return ["<unknown>"]
-    name, source = fields[0][0].name, fields[0][1]
+    name = fields[0][0].name
+    source = fields[0][1]
     return [f"Type:\t{TYPES.get(name, name[:1].upper() + name[1:])}", *_source_details(name, source)]
 
 

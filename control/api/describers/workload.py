@@ -51,7 +51,8 @@ def describe_deployment(
     """A Deployment. ``sets``: its ReplicaSets."""
     old = [replica_set for replica_set in sets if _revision(replica_set) != _revision(obj)]
     new = [replica_set for replica_set in sets if _revision(replica_set) == _revision(obj)]
-    status, strategy = obj.status, obj.spec.strategy
+    status = obj.status
+    strategy = obj.spec.strategy
     rolling = strategy.rollingUpdate
     return [
         *head(obj, f"CreationTimestamp:\t{timestamp(obj.metadata.creationTimestamp)}"),
@@ -89,7 +90,8 @@ def describe_daemon_set(
     obj: DaemonSet, pods: Sequence[core.Pod], recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
     """A DaemonSet, with the numbers of nodes that have its pods."""
-    status, node_selector = obj.status, labels(obj.spec.template.spec.nodeSelector)
+    status = obj.status
+    node_selector = labels(obj.spec.template.spec.nodeSelector)
     return [
         *head(obj, f"Selector:\t{selector(obj.spec.selector)}", f"Node-Selector:\t{node_selector}"),
         f"Desired Number of Nodes Scheduled: {status.desiredNumberScheduled}",
@@ -107,8 +109,10 @@ def describe_stateful_set(
     obj: StatefulSet, pods: Sequence[core.Pod], recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
     """A StatefulSet, with the volume claims of its pods."""
-    spec, created = obj.spec, f"CreationTimestamp:\t{timestamp(obj.metadata.creationTimestamp)}"
-    rolling, retention = spec.updateStrategy.rollingUpdate, spec.persistentVolumeClaimRetentionPolicy
+    spec = obj.spec
+    created = f"CreationTimestamp:\t{timestamp(obj.metadata.creationTimestamp)}"
+    rolling = spec.updateStrategy.rollingUpdate
+    retention = spec.persistentVolumeClaimRetentionPolicy
     max_unavailable = rolling.maxUnavailable
     return [
         *head(obj, created, f"Selector:\t{selector(spec.selector)}"),
@@ -156,7 +160,8 @@ def pods_status(pods: Sequence[core.Pod]) -> str:
 
 def template(pod_template: core.PodTemplateSpec) -> Lines:
     """The Pod Template section."""
-    spec, annotations = pod_template.spec, pod_template.metadata.annotations
+    spec = pod_template.spec
+    annotations = pod_template.metadata.annotations
     return [
         "Pod Template:",
         *(f"  {line}" for line in mapping("Labels", pod_template.metadata.labels)),

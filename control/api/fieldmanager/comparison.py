@@ -106,7 +106,8 @@ def _children(type_: Type, value: Any) -> dict[str, Any]:
 def _message_key(type_: Type, item: Any) -> str:
     if type_.kind == "set":
         return item_key(type_, encode(item))
-    members, keys = fields_of(item.DESCRIPTOR).members, []
+    members = fields_of(item.DESCRIPTOR).members
+    keys = []
     for name, default in type_.keys.items():
         value = item
         for inlined in members[name][0]:
@@ -137,7 +138,8 @@ class _Layout(NamedTuple):
 
 @cache
 def _layout(cls: type[Any]) -> _Layout:
-    layout, blank = _Layout({}, {}), cls()
+    layout = _Layout({}, {})
+    blank = cls()
     for field in fields_of(cls.DESCRIPTOR).ordered:
         key = f"f:{field.json}"
         layout.fields[cls.DESCRIPTOR.fields_by_name[field.name]] = key, field

@@ -19,7 +19,8 @@ from knarr.control.api.fieldmanager.fieldsets import Tree
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
 
-APPLY, UPDATE = "Apply", "Update"
+APPLY = "Apply"
+UPDATE = "Update"
 FIELDS_TYPE = "FieldsV1"
 MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX = 128, 256
 UPDATE_ENTRIES_MAX = 10
@@ -104,7 +105,8 @@ def write(obj: ApiObject, entries: Iterable[Entry]) -> None:
     for manager, time_s, raw in sorted((entry for entry in entries if not entry.is_empty), key=_order):
         item = items.add()
         item.manager, item.operation, item.apiVersion = manager[:3]
-        item.fieldsType, item.fieldsV1.Raw = FIELDS_TYPE, raw
+        item.fieldsType = FIELDS_TYPE
+        item.fieldsV1.Raw = raw
         if manager.subresource:
             item.subresource = manager.subresource
         if time_s:
@@ -151,10 +153,12 @@ def cap_updates(entries: list[Entry]) -> list[Entry]:
     excess = len(updates) - UPDATE_ENTRIES_MAX
     if excess <= 0:
         return entries
-    result, oldest = {entry.manager: entry for entry in entries}, dict[str, Manager]()
+    result = {entry.manager: entry for entry in entries}
+    oldest = dict[str, Manager]()
     for entry in updates:
         version = entry.manager.version
-        bucket, first = Manager(ANCIENT, UPDATE, version), oldest.setdefault(version, entry.manager)
+        bucket = Manager(ANCIENT, UPDATE, version)
+        first = oldest.setdefault(version, entry.manager)
         other = first if bucket == entry.manager or bucket not in result else bucket
         if excess and other != entry.manager and other in result:
             fields = fieldsets.union(result.pop(other).fields, result.pop(entry.manager).fields)

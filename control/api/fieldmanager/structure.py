@@ -107,7 +107,8 @@ def _all(descriptor: MessageDescriptor | None) -> Callable[[str], Type]:
 
 def of_schema(schema: Mapping[str, Any]) -> Type:
     """The type of the values that a JSON Schema with Kubernetes' extensions describes."""
-    items, others = schema.get("items", {}), schema.get("additionalProperties")
+    items = schema.get("items", {})
+    others = schema.get("additionalProperties")
     if schema.get("type") == "array":
         keys = schema.get("x-kubernetes-list-map-keys", ())
         defaults = {key: items.get("properties", {}).get(key, {}).get("default") for key in keys}
@@ -219,8 +220,10 @@ def merge(type_: Type, live: JSON, config: JSON) -> JSON:
     if type_.kind == "atomic" or not live:
         return config
     old, new = _parts(type_, live), _parts(type_, config)
-    desired, known = {key for key, _, _ in new}, {key: item for key, _, item in old}
-    keys, parts = [], []
+    desired = {key for key, _, _ in new}
+    known = {key: item for key, _, item in old}
+    keys = []
+    parts = []
     for key, inner, item in _in_order(old, new, desired):
         keys.append(key)
         parts.append(merge(inner, known[key], item) if key in desired and key in known else item)
@@ -229,7 +232,8 @@ def merge(type_: Type, live: JSON, config: JSON) -> JSON:
 
 def _in_order(old: list[Any], new: list[Any], desired: set[str]) -> list[Any]:
     """All parts of both values. The new ones keep their order; parts that only ``old`` has stay between them."""
-    existing, rest = {part[0] for part in old}, deque(new)
+    existing = {part[0] for part in old}
+    rest = deque(new)
     shared = deque(part[0] for part in new if part[0] in existing)
     result = []
     for part in old:
@@ -248,7 +252,9 @@ def remove(type_: Type, value: JSON, previous: Tree, owned: Tree) -> JSON:
 
     A member of a struct counts as owned if anything in it is. A removed field takes its unowned defaults with it.
     """
-    keys, parts, is_struct = [], [], type_.kind == "struct"
+    keys = []
+    parts = []
+    is_struct = type_.kind == "struct"
     for key, inner, item in _parts(type_, value):
         if (node := previous.get(key)) is not None:
             is_owned = key in owned and (is_struct or has(owned[key]))

@@ -101,7 +101,8 @@ class Schedule:
         return None
 
     def _on(self, local: datetime) -> bool:
-        of_month, of_week = local.day in self.days, local.isoweekday() % 7 in self.weekdays
+        of_month = local.day in self.days
+        of_week = local.isoweekday() % 7 in self.weekdays
         matches = of_month or of_week if self.either_day else of_month and of_week
         return matches and local.month in self.months
 

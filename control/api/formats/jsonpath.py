@@ -38,7 +38,9 @@ class Path:
     """One expression: steps from the current value, or from the root for ``$``."""
 
     def __init__(self, source: str, steps: Sequence[Step], from_root: bool = False) -> None:
-        self.source, self.steps, self.from_root = source, steps, from_root
+        self.source = source
+        self.steps = steps
+        self.from_root = from_root
 
     def find(self, current: object, root: object) -> list[Any]:
         """Every value that the path selects. Raises JSONPathError."""
@@ -54,7 +56,8 @@ class Range:
     __match_args__ = ("path", "body")
 
     def __init__(self, path: Path, body: Sequence[Node]) -> None:
-        self.path, self.body = path, body
+        self.path = path
+        self.body = body
 
 
 Node = Text | Path | Range
@@ -140,7 +143,8 @@ def _split(template: str) -> Iterator[tuple[bool, str]]:
 
 def _closing_bracket(text: str, start: int, opening: str, closing: str) -> int:
     """Index of the bracket that closes the one at ``start``. Raises JSONPathError."""
-    depth, at = 0, start
+    depth = 0
+    at = start
     while at < len(text):
         char = text[at]
         if char in "\"'":
@@ -236,7 +240,8 @@ def _bracket(text: str) -> Step:
 
 
 def _split_commas(text: str) -> list[str]:
-    parts, at = [""], 0
+    parts = [""]
+    at = 0
     while at < len(text):
         if text[at] == ",":
             parts.append("")
@@ -259,7 +264,8 @@ def _field(name: str) -> Step:
 
 def _key(name: str) -> Step:
     """Select by a quoted name: that of a field, or else a path, as in ``['metadata.name', 'status.capacity']``."""
-    field, path = _field(name), _parse_path(f".{name}")
+    field = _field(name)
+    path = _parse_path(f".{name}")
     return lambda values, root: field(values, root) or [item for value in values for item in path.find(value, root)]
 
 
@@ -347,7 +353,9 @@ def _condition(text: str) -> Callable[[Any, Any], bool]:
     if match is None:
         exists = _operand(text)
         return lambda item, root: bool(exists(item, root))
-    left, right, compare = _operand(match[1]), _operand(match[3]), _COMPARE[match[2]]
+    left = _operand(match[1])
+    right = _operand(match[3])
+    compare = _COMPARE[match[2]]
     return lambda item, root: any(_try_compare(compare, a, b) for a in left(item, root) for b in right(item, root))
 
 

@@ -105,7 +105,9 @@ def _read(text: str) -> tuple[Fraction, str]:
     match = SYNTAX.fullmatch(text)
     if match is None:
         raise QuantityError(f"{text!r} is not a quantity: write a number with an optional suffix, as in 500m, 2, 1.5Gi")
-    sign, number, suffix = match[1], match[2], match[3] or ""
+    sign = match[1]
+    number = match[2]
+    suffix = match[3] or ""
     scale, notation = _scale(suffix)
     exact = math.ceil(Fraction(number) * scale / NANO) * NANO
     return (-exact if sign == "-" else exact), notation
@@ -123,7 +125,8 @@ def _scale(suffix: str) -> tuple[Fraction, str]:
 def _format_binary(value: int) -> str:
     shift = 0
     while value % 1024 == 0 and shift < 60:
-        value, shift = value // 1024, shift + 10
+        value = value // 1024
+        shift = shift + 10
     return f"{value}{next(suffix for suffix, bits in BINARY.items() if bits == shift)}"
 
 
@@ -131,7 +134,8 @@ def _format_decimal(value: Fraction, notation: str) -> str:
     exponent = -9
     mantissa = int(value / NANO)
     while mantissa % 1000 == 0:
-        mantissa, exponent = mantissa // 1000, exponent + 3
+        mantissa = mantissa // 1000
+        exponent = exponent + 3
     if notation == "exponent":
         return f"{mantissa}e{exponent}" if exponent else str(mantissa)
     return f"{mantissa}{next(suffix for suffix, power in DECIMAL.items() if power == exponent)}"

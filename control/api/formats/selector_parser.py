@@ -24,7 +24,9 @@ class SelectorError(ValueError):
 
 def label_terms(text: str) -> list[LabelTerm]:
     """The terms of a label selector. Raises SelectorError."""
-    tokens, terms, at = [*TOKEN.findall(text), ""], list[LabelTerm](), 0
+    tokens = [*TOKEN.findall(text), ""]
+    terms = list[LabelTerm]()
+    at = 0
     while tokens[at]:
         if not _starts_term(tokens[at]):
             raise SelectorError(f"found '{tokens[at]}', expected: !, identifier, or 'end of string'")
@@ -71,7 +73,8 @@ def _label_term(tokens: list[str], at: int) -> tuple[LabelTerm, int]:
     elif tokens[at] in ("", ","):
         values = {""}
     elif _is_name(tokens[at]):
-        values, at = {tokens[at]}, at + 1
+        values = {tokens[at]}
+        at = at + 1
     else:
         raise SelectorError(f"found '{tokens[at]}', expected: identifier")
     return (key, OPERATORS[symbol], frozenset(values)), at
@@ -83,7 +86,8 @@ def _values(tokens: list[str], at: int) -> tuple[set[str], int]:
         raise SelectorError(f"found '{tokens[at]}' expected: '('")
     if tokens[at + 1] not in (")", ",") and not _is_name(tokens[at + 1]):
         raise SelectorError(f"found '{tokens[at + 1]}', expected: ',', ')' or identifier")
-    values, previous = set[str](), "("
+    values = set[str]()
+    previous = "("
     while previous != ")":
         at += 1
         token = tokens[at]

@@ -74,7 +74,8 @@ NOTHING = Selector(nothing=True)
 
 
 def _text(requirement: Requirement) -> str:
-    key, values = requirement.key, sorted(requirement.values)
+    key = requirement.key
+    values = sorted(requirement.values)
     joined = ",".join(values)
     if requirement.op in ("In", "NotIn") and len(values) == 1:
         return f"{key}{'=' if requirement.op == 'In' else '!='}{joined}"

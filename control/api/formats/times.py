@@ -66,7 +66,8 @@ def parse_rfc3339(text: str) -> tuple[int, int]:
 def _offset(zone: str) -> timedelta:
     if zone in "Zz":
         return timedelta(0)
-    hours, minutes = int(zone[1:3]), int(zone[4:6])
+    hours = int(zone[1:3])
+    minutes = int(zone[4:6])
     if hours > 23 or minutes > 59:
         raise ValueError(zone)
     return timedelta(hours=hours, minutes=minutes) * (-1 if zone[0] == "-" else 1)
@@ -88,7 +89,9 @@ def human_duration(seconds: float) -> str:
     if total < -1:
         return "<invalid>"
     total = max(total, 0)
-    minutes, hours, days = total // 60, total // 3600, total // 86400
+    minutes = total // 60
+    hours = total // 3600
+    days = total // 86400
     if total < 120:
         return f"{total}s"
     if minutes < 10:

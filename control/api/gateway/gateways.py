@@ -123,7 +123,8 @@ def describe_listeners(listeners: Iterable[Listener]) -> str:
 
 
 def _resolve_listener(spec: Mapping[str, Any], namespace: str, cluster: Cluster) -> Listener:
-    allowed, tls = spec.get("allowedRoutes", {}), spec.get("tls", {})
+    allowed = spec.get("allowedRoutes", {})
+    tls = spec.get("tls", {})
     listener = Listener(
         name=spec.get("name", ""),
         port=spec.get("port", 0),

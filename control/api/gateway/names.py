@@ -6,8 +6,10 @@ import re
 from knarr.protos.k8s.core_v1_pb2 import Service
 
 GROUP = "gateway.networking.k8s.io"
-CLASSES, GATEWAYS = f"gatewayclasses.{GROUP}", f"gateways.{GROUP}"
-GRANTS, BACKEND_TLS_POLICIES = f"referencegrants.{GROUP}", f"backendtlspolicies.{GROUP}"
+CLASSES = f"gatewayclasses.{GROUP}"
+GATEWAYS = f"gateways.{GROUP}"
+GRANTS = f"referencegrants.{GROUP}"
+BACKEND_TLS_POLICIES = f"backendtlspolicies.{GROUP}"
 ROUTES = {"HTTPRoute": f"httproutes.{GROUP}", "GRPCRoute": f"grpcroutes.{GROUP}"}
 """The supported route resources, by kind."""
 RESOURCES = (CLASSES, GATEWAYS, *ROUTES.values(), GRANTS, BACKEND_TLS_POLICIES)

@@ -59,7 +59,8 @@ def backend_protocol(kind: str, app_protocol: str) -> str:
 
 
 def _http_match(match: Mapping[str, Any]) -> tuple[Rank, Match]:
-    kind, value = match.get("path", {}).get("type", "PathPrefix"), match.get("path", {}).get("value", "/")
+    kind = match.get("path", {}).get("type", "PathPrefix")
+    value = match.get("path", {}).get("value", "/")
     path = {"type": kind, "value": value if kind == "RegularExpression" else unquote(value)}
     length = len(value.rstrip("/")) if kind == "PathPrefix" else len(value)
     conditions = ("method" in match, len(match.get("headers", ())), len(match.get("queryParams", ())))
@@ -68,14 +69,19 @@ def _http_match(match: Mapping[str, Any]) -> tuple[Rank, Match]:
 
 def _grpc_match(match: Mapping[str, Any]) -> tuple[Rank, Match]:
     """A gRPC call is a request for the path ``/SERVICE/METHOD``."""
-    spec, headers = match.get("method", {}), match.get("headers", [])
-    service, method = spec.get("service", ""), spec.get("method", "")
+    spec = match.get("method", {})
+    headers = match.get("headers", [])
+    service = spec.get("service", "")
+    method = spec.get("method", "")
     if spec.get("type") == "RegularExpression" or (method and not service):
-        kind, value = "RegularExpression", f"/(?:{service or ANY_SEGMENT})/(?:{method or ANY_SEGMENT})"
+        kind = "RegularExpression"
+        value = f"/(?:{service or ANY_SEGMENT})/(?:{method or ANY_SEGMENT})"
     elif method:
-        kind, value = "Exact", f"/{service.lstrip('.')}/{method}"
+        kind = "Exact"
+        value = f"/{service.lstrip('.')}/{method}"
     else:
-        kind, value = "PathPrefix", f"/{service.lstrip('.')}"
+        kind = "PathPrefix"
+        value = f"/{service.lstrip('.')}"
     # A named service or method ranks above the path prefixes of HTTPRoutes on the same listener.
     rank = (bool(service or method), len(service), len(method), len(headers))
     return rank, {"path": {"type": kind, "value": value}, "headers": headers}

@@ -151,7 +151,8 @@ def _allows(gateway: Gateway, listener: Listener, route: Route, cluster: Cluster
         return False
     if source != "Selector":
         return source == "All" or name == gateway.obj.metadata.namespace
-    namespace, selector = cluster.get("namespaces", name), listener.namespaces.get("selector")
+    namespace = cluster.get("namespaces", name)
+    selector = listener.namespaces.get("selector")
     if namespace is None or selector is None:
         return False
     try:
@@ -164,7 +165,8 @@ def _allows(gateway: Gateway, listener: Listener, route: Route, cluster: Cluster
 
 
 def _resolve_backend(route: Route, ref: Mapping[str, Any], cluster: Cluster) -> Backend:
-    target, port = Reference.parse(ref, route.obj.metadata.namespace, "Service"), ref.get("port", 0)
+    target = Reference.parse(ref, route.obj.metadata.namespace, "Service")
+    port = ref.get("port", 0)
     problem = _check_backend(route, target, port, cluster)
     return Backend(target.key, port, ref.get("weight", 1), ref.get("filters", ()), problem)
 

@@ -69,7 +69,8 @@ def gateway_status(
 def route_status(route: Route, now: str) -> Status:
     """The desired status of a route. It keeps the entries of other controllers, and the order of all entries."""
     stored = status_of(route.obj)
-    pending, entries = list(route.parents), []
+    pending = list(route.parents)
+    entries = []
     for entry in stored.get("parents", ()):
         if entry.get("controllerName") != names.CONTROLLER:
             entries.append(entry)
@@ -95,7 +96,8 @@ def _parent_status(route: Route, parent: Parent, stored: Status, now: str) -> St
 
 
 def _check_programmed(gateway: Gateway, addresses: Sequence[str], no_service: str) -> Problem | None:
-    requested, service = gateway.requested_addresses, f"Service {meta.split_key(gateway.service_key)[1]}"
+    requested = gateway.requested_addresses
+    service = f"Service {meta.split_key(gateway.service_key)[1]}"
     if gateway.rejected:
         return Problem("Invalid", gateway.rejected.message)
     if len(requested) > 1:

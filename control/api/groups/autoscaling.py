@@ -2,7 +2,8 @@
 
 from knarr.control.api.groups.group import Group
 
-GROUP, OLDER = Group("autoscaling", "v2"), Group("autoscaling", "v1")
+GROUP = Group("autoscaling", "v2")
+OLDER = Group("autoscaling", "v1")
 
 KINDS = (
     GROUP.kind(

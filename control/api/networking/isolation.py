@@ -109,11 +109,13 @@ def isolate(
     own: Ranges = (),
 ) -> Isolation:
     """Evaluate the policies. ``own`` are additional addresses that only nodes have."""
-    cluster, places = _Pods(pods, namespaces), _OpeningIndex()
+    cluster = _Pods(pods, namespaces)
+    places = _OpeningIndex()
     ingress: dict[int, list[int]] = defaultdict(list)
     egress: dict[int, list[int]] = defaultdict(list)
     for policy in policies:
-        spec, namespace = policy.spec, policy.metadata.namespace
+        spec = policy.spec
+        namespace = policy.metadata.namespace
         targets = cluster.select((namespace,), spec.podSelector).pods
         if "Ingress" in spec.policyTypes:
             rules = [(cluster.peers(getattr(rule, "from"), namespace), rule.ports) for rule in spec.ingress]
@@ -179,7 +181,8 @@ class _Pods:
         self._by_namespace: dict[str, list[tuple[int, Pod]]] = defaultdict(list)
         self._selected: dict[tuple[tuple[str, ...], bytes], _Selection] = {}
         for pod in pods:
-            address, is_over = pod.status.podIP, pod.status.phase in ("Succeeded", "Failed")
+            address = pod.status.podIP
+            is_over = pod.status.phase in ("Succeeded", "Failed")
             if address and ":" not in address and not (pod.spec.hostNetwork or is_over):
                 self._by_namespace[pod.metadata.namespace].append((ranges.number(address), pod))
 

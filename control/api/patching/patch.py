@@ -18,8 +18,10 @@ from knarr.control.api.serialization.scalars import JSON, describe
 if TYPE_CHECKING:
     from knarr.control.api.kind import MessageDescriptor
 
-DIRECTIVE, RETAIN = "$patch", "$retainKeys"
-ORDER, DELETE_PRIMITIVES = "$setElementOrder/", "$deleteFromPrimitiveList/"
+DIRECTIVE = "$patch"
+RETAIN = "$retainKeys"
+ORDER = "$setElementOrder/"
+DELETE_PRIMITIVES = "$deleteFromPrimitiveList/"
 OPERATIONS_MAX, COPIED_BYTES_MAX = 10_000, 3 << 20
 """Kubernetes' limits for a JSON patch: the number of operations, and the total bytes that copies may add."""
 
@@ -29,7 +31,8 @@ class PatchError(ValueError):
 
     def __init__(self, path: str, text: str) -> None:
         super().__init__(f"{path}: {text}" if path else text)
-        self.path, self.text = path, text
+        self.path = path
+        self.text = text
 
 
 class MalformedPatch(PatchError):
@@ -62,7 +65,8 @@ def apply_operations(target: JSON, operations: JSON) -> JSON:
     """
     if not isinstance(operations, list):
         raise MalformedPatch("", f"a JSON patch is a list of operations, got {describe(operations)}")
-    result, copier = copy.deepcopy(target), _Copier()
+    result = copy.deepcopy(target)
+    copier = _Copier()
     for index, operation in enumerate(operations):
         result = _apply_operation(result, operation, f"operation {index}", copier)
     return result
@@ -86,7 +90,8 @@ class _Copier:
 def _apply_operation(document: JSON, operation: JSON, at: str, copier: _Copier) -> JSON:
     if not isinstance(operation, dict) or not isinstance(operation.get("path"), str):
         raise MalformedPatch(at, "an operation is an object with op and path")
-    op, path = operation.get("op"), operation["path"]
+    op = operation.get("op")
+    path = operation["path"]
     context = f"{at} ({op} {path})"
     if op == "add":
         return _add(document, path, copy.deepcopy(_operand(operation, "value", context)), context)
@@ -269,7 +274,8 @@ def _merge_list(target: list[JSON], patch: list[JSON], field: Field, path: str) 
         return target + _without(patch, target)
     if any(isinstance(item, dict) and item.get(DIRECTIVE) == "replace" for item in patch):
         return [copy.deepcopy(item) for item in patch if not (isinstance(item, dict) and DIRECTIVE in item)]
-    result, positions = dict(enumerate(target)), defaultdict[str, list[int]](list)
+    result = dict(enumerate(target))
+    positions = defaultdict[str, list[int]](list)
     for at, old in result.items():
         positions[repr(_identity(old, key))].append(at)
     for end, item in enumerate(patch, len(target)):

@@ -101,7 +101,9 @@ class _Differ:
         return {key: desired}
 
     def _diff_keyed_list(self, field: Field, last: list[Any], desired: list[Any], live: list[Any], path: str) -> Object:
-        key, descriptor, retains = field.merge_key, field_descriptor(field), "retainKeys" in field.strategy
+        key = field.merge_key
+        descriptor = field_descriptor(field)
+        retains = "retainKeys" in field.strategy
         last_items, desired_items, live_items = (_index(items, key) for items in (last, desired, live))
         changes: dict[ItemId, Object] = {}
         for item_id, item in desired_items.items():
@@ -143,7 +145,8 @@ def _without_empty(entries: Object) -> Object:
 
 
 def _index(items: list[Any], key: str) -> dict[ItemId, Object]:
-    seen, indexed = Counter[str](), {}
+    seen = Counter[str]()
+    indexed = {}
     for item in items:
         if isinstance(item, dict):
             name = str(item.get(key))

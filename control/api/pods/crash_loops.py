@@ -42,7 +42,8 @@ def may_crash_again(status: core.ContainerStatus, now: float, has_backed_off: bo
         return False
     if has_backed_off is None:
         has_backed_off = status.restartCount > 1
-    last_run_s, uptime_s = _last_run_s(status), now - status.state.running.startedAt.seconds
+    last_run_s = _last_run_s(status)
+    uptime_s = now - status.state.running.startedAt.seconds
     if last.reason != "OOMKilled" and last.exitCode in SHUTDOWN_EXIT_CODES and not has_backed_off:
         return status.restartCount > 1 and max(last_run_s, uptime_s) < STABLE_S
     return last_run_s < BACKOFF_RESET_S and uptime_s < 1.5 * last_run_s + STABLE_S

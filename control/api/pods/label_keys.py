@@ -7,7 +7,8 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 def merge_label_keys(pod: core.Pod) -> None:
     """Add the pod's own values of the keys to the selectors of its spread constraints and affinity terms."""
-    labels, affinity = pod.metadata.labels, pod.spec.affinity
+    labels = pod.metadata.labels
+    affinity = pod.spec.affinity
     for constraint in pod.spec.topologySpreadConstraints:
         _require(constraint, constraint.matchLabelKeys, "In", labels)
     for rules in (affinity.podAffinity, affinity.podAntiAffinity) if pod.spec.HasField("affinity") else ():

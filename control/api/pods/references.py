@@ -58,7 +58,8 @@ def _of_volume(volume: core.Volume) -> Iterator[Reference]:
 
 def secrets_of(volume: core.PersistentVolume) -> set[tuple[str, str]]:
     """Namespace and name of the secrets that a node needs to mount a volume. CSI controller secrets are excluded."""
-    source, default_namespace = volume.spec.persistentVolumeSource, volume.spec.claimRef.namespace
+    source = volume.spec.persistentVolumeSource
+    default_namespace = volume.spec.claimRef.namespace
     secrets = [source.csi.nodeStageSecretRef, source.csi.nodePublishSecretRef, source.csi.nodeExpandSecretRef]
     secrets += [getattr(source, field).secretRef for field in WITH_SECRET]
     references = {(secret.namespace, secret.name) for secret in secrets}

@@ -91,7 +91,8 @@ def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], M
 def scoring_requests(pod: core.Pod) -> tuple[int, int]:
     """(millicores, bytes) that the pod is expected to use: requests, or an estimate for containers that set none."""
     if pod.spec.resources.requests:
-        total, count = pod_requests(pod), len(pod.spec.containers)
+        total = pod_requests(pod)
+        count = len(pod.spec.containers)
         return total.get("cpu", count * DEFAULT_CPU_MILLI), total.get("memory", count * DEFAULT_MEMORY_BYTES)
     cpu = memory = 0
     for spec in pod.spec.containers:

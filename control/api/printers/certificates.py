@@ -21,5 +21,6 @@ def _state(request: CertificateSigningRequest) -> str:
     """``Approved,Issued``."""
     types = {condition.type for condition in request.status.conditions}
     decision = next((type_ for type_ in ("Denied", "Approved") if type_ in types), "Pending")
-    failed, issued = "Failed" in types, bool(request.status.certificate)
+    failed = "Failed" in types
+    issued = bool(request.status.certificate)
     return ",".join([decision, *(["Failed"] if failed else []), *(["Issued"] if issued else [])])

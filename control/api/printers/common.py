@@ -12,7 +12,9 @@ if TYPE_CHECKING:
     from knarr.protos.k8s.intstr_pb2 import IntOrString
     from knarr.protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, MicroTime, Time
 
-NONE, UNKNOWN, UNSET = "<none>", "<unknown>", "<unset>"
+NONE = "<none>"
+UNKNOWN = "<unknown>"
+UNSET = "<unset>"
 LIST_MAX = 3
 """Endpoints shown before `` + N more...``."""
 

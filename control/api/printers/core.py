@@ -157,7 +157,8 @@ def created_at(obj: ApiObject, now_s: float) -> dict[str, str]:
 
 def volume_cells(volume: core.PersistentVolume, now_s: float) -> dict[str, str]:
     """The cells of a volume."""
-    spec, claim = volume.spec, volume.spec.claimRef
+    spec = volume.spec
+    claim = volume.spec.claimRef
     return {
         "CAPACITY": quantity.canonical(spec.capacity["storage"].string) if "storage" in spec.capacity else "",
         "ACCESS MODES": access_modes(spec.accessModes),

@@ -21,7 +21,8 @@ def flow_schema_cells(schema: FlowSchema, now_s: float) -> dict[str, str]:
 
 def priority_level_cells(level: PriorityLevelConfiguration, now_s: float) -> dict[str, str]:
     """The cells of a priority level."""
-    spec, response = level.spec, level.spec.limited.limitResponse
+    spec = level.spec
+    response = level.spec.limited.limitResponse
     share = spec.limited if spec.HasField("limited") else spec.exempt
     shares = str(share.nominalConcurrencyShares) if share.HasField("nominalConcurrencyShares") else NONE
     return {"NOMINALCONCURRENCYSHARES": shares} | {

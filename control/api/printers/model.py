@@ -39,7 +39,8 @@ class Printer:
         self.narrow = [index for index, (name, _, _) in enumerate(declared) if not name.startswith("+")]
         paths = PATHS | {name.removeprefix("+"): path for name, _, path in declared if path}
         self._readers = {name: _reader(path) for name, path in paths.items()}
-        self._computed, self._convert = computed, convert
+        self._computed = computed
+        self._convert = convert
 
     def header(self, wide: bool) -> list[str]:
         """The column names that are shown."""

@@ -94,7 +94,8 @@ def _from_containers(pod: core.Pod) -> str:
 
     If that container is Completed but another one runs, the status is Running or NotReady.
     """
-    reason, any_running = "", False
+    reason = ""
+    any_running = False
     for status in reversed(pod.status.containerStatuses):
         state = status.state
         if state.HasField("waiting") and state.waiting.reason:

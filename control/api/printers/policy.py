@@ -58,7 +58,8 @@ def _targets(scaler: HorizontalPodAutoscaler) -> str:
 
 def _target(spec: MetricSpec, current: MetricStatus | None) -> str:
     source, measured = measurement(spec, current)
-    target, title = source.target, f"{source.name}: " if spec.type in ("Resource", "ContainerResource") else ""
+    target = source.target
+    title = f"{source.name}: " if spec.type in ("Resource", "ContainerResource") else ""
     if target.HasField("averageUtilization"):
         has_value = measured is not None and measured.HasField("averageUtilization")
         current_text = f"{measured.averageUtilization}%" if has_value else UNKNOWN

@@ -15,7 +15,9 @@ from dataclasses import dataclass
 from knarr.control.api.formats import times
 from knarr.protos.k8s.core_v1_pb2 import Secret
 
-NAMESPACE, PREFIX, TYPE = "kube-system", "bootstrap-token-", "bootstrap.kubernetes.io/token"
+NAMESPACE = "kube-system"
+PREFIX = "bootstrap-token-"
+TYPE = "bootstrap.kubernetes.io/token"
 TOKEN = re.compile(r"([a-z0-9]{6})\.([a-z0-9]{16})")
 ALPHABET = string.ascii_lowercase + string.digits
 GROUP = "system:bootstrappers"

@@ -16,8 +16,10 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
-CLIENT, SERVING = "kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"
-GROUP, PREFIX = "system:nodes", "system:node:"
+CLIENT = "kubernetes.io/kube-apiserver-client-kubelet"
+SERVING = "kubernetes.io/kubelet-serving"
+GROUP = "system:nodes"
+PREFIX = "system:node:"
 
 
 def generate_key() -> "ec.EllipticCurvePrivateKey":

@@ -11,7 +11,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from knarr.formats import jwt
 
-PREFIX, ALGORITHM = "knarr-renewal.", "ES256"
+PREFIX = "knarr-renewal."
+ALGORITHM = "ES256"
 LIFETIME_S = 300
 
 

@@ -132,7 +132,8 @@ class _Decoder:
         elif self.schemas % SCHEMA_LEVELS == 0:
             text = canonical(encode(target))
             target.Clear()
-            target.id, target.example.raw = FOLDED, text
+            target.id = FOLDED
+            target.example.raw = text
         self.schemas -= 1
 
     def prune(self, obj: Message, kind: Kind | None) -> None:

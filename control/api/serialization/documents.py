@@ -79,7 +79,8 @@ def parse_manifests(
         text += "\n"  # kubectl reads whole lines, so a block at the end of a file keeps its line break
     documents = yaml_documents(text, ambiguous if warn is None else None, warn)
     documents = [item for data in documents for item in _flatten(data)]
-    manifests, errors = [], []
+    manifests = []
+    errors = []
     typed = typed_in(text)
     for number, data in enumerate(documents, 1):
         unknown: list[tuple[str, str]] | None = None if ambiguous is None else []

@@ -9,7 +9,8 @@ from knarr.control.api.serialization.fields import fields_of
 from knarr.control.api.serialization.scalars import JSON
 from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
-PRESERVE, EMBEDDED = "x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"
+PRESERVE = "x-kubernetes-preserve-unknown-fields"
+EMBEDDED = "x-kubernetes-embedded-resource"
 INT_OR_STRING = "x-kubernetes-int-or-string"
 META = ("apiVersion", "kind", "metadata")
 

@@ -94,9 +94,11 @@ def _encode_intorstring(message: IntOrString) -> JSON:
 
 def _decode_intorstring(value: JSON, message: IntOrString) -> None:
     if isinstance(value, str):
-        message.type, message.strVal = 1, value
+        message.type = 1
+        message.strVal = value
     elif isinstance(value, int) and not isinstance(value, bool) and -MAX_INT32 <= value <= MAX_INT32:
-        message.type, message.intVal = 0, value
+        message.type = 0
+        message.intVal = value
     else:
         raise ValueError(f"expected a number or a string, got {describe(value)}")
 

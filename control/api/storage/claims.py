@@ -82,7 +82,8 @@ def clone_source(
             f'data source {reference.kind} "{reference.name}" is not supported: storage class '
             f"{spec.storageClassName} can only clone a PersistentVolumeClaim in the same namespace"
         )
-    source, subject = claim_of(reference.name), f'source claim "{reference.name}"'
+    source = claim_of(reference.name)
+    subject = f'source claim "{reference.name}"'
     if source is None or source.metadata.HasField("deletionTimestamp"):
         raise DataSourceError(f"{subject} does not exist or is being deleted")
     volume = volume_of(source.spec.volumeName) if source.spec.volumeName else None
@@ -149,7 +150,8 @@ def belongs_to(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim)
 
 def mismatch_reason(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> str:
     """Why the claim cannot bind to the volume; "" if the volume is available and meets all requirements."""
-    spec, requested = volume.spec, claim.spec
+    spec = volume.spec
+    requested = claim.spec
     if volume.metadata.HasField("deletionTimestamp"):
         return "it is being deleted"
     if spec.HasField("claimRef") and not belongs_to(volume, claim):

@@ -86,7 +86,8 @@ def classify_fields(
         name = f"{table_name(descriptor.full_name)}.{field.name}"
         if field.name == "status" and field.message:
             continue
-        gaps, inner = _gaps().get(name, ()), None
+        gaps = _gaps().get(name, ())
+        inner = None
         if name in _implemented_fields() or field.name in ("metadata", "spec"):
             inner = class_of(field.message).DESCRIPTOR if field.message else None
         elif name not in _passive() and all(gap.is_partial for gap in gaps):
@@ -97,7 +98,8 @@ def classify_fields(
 @cache
 def _can_report(descriptor: MessageDescriptor) -> bool:
     """Whether the message, or one in it, has a gap. Messages may contain themselves."""
-    seen, pending = {descriptor}, [descriptor]
+    seen = {descriptor}
+    pending = [descriptor]
     while pending:
         for _, _, gaps, inner in classify_fields(pending.pop()):
             if gaps:

@@ -47,7 +47,8 @@ RULES_SKIPPED = (
 
 def validate(obj: ApiObject, kind: Kind | None = None) -> list[Cause]:
     """Return all errors of ``obj``; empty if it is valid. Its kind is looked up if it is not given."""
-    kind, errors = kind or by_message(obj), FieldErrors()
+    kind = kind or by_message(obj)
+    errors = FieldErrors()
     validate_meta(obj.metadata, kind, errors)
     load(kind.validation)(obj, errors)
     if kind.custom:
@@ -125,7 +126,8 @@ def validate_part(
 
 def _validate_status(new: ApiObject, old: ApiObject, kind: Kind) -> list[Cause]:
     """Return all errors in the status and metadata of ``new``. Metadata errors that ``old`` also has are allowed."""
-    errors, known = FieldErrors(), FieldErrors()
+    errors = FieldErrors()
+    known = FieldErrors()
     validate_meta(new.metadata, kind, errors)
     if errors.causes:
         validate_meta(old.metadata, kind, known)
@@ -141,7 +143,8 @@ def _check_custom(
 
     Values that ``old`` also has may be invalid, because ``old`` may have been stored under another schema.
     """
-    data, before = to_json(new), None if old is None else to_json(old)
+    data = to_json(new)
+    before = None if old is None else to_json(old)
     causes = _schema_errors(data, custom.schema, only_status)
     if causes and before is not None:
         causes = _schema_errors(data, custom.schema, only_status, before)

@@ -9,7 +9,8 @@ GROUP_PRIORITY_MAX, VERSION_PRIORITY_MAX = 20000, 1000
 
 def validate_api_service(service: APIService, errors: FieldErrors) -> None:
     """Check that the name matches the group and version, and check the priorities and the backing service."""
-    spec, expected = service.spec, f"{service.spec.version}.{service.spec.group}"
+    spec = service.spec
+    expected = f"{service.spec.version}.{service.spec.group}"
     if service.metadata.name not in ("", expected):
         errors.invalid("metadata.name", service.metadata.name, f'must be `spec.version+"."+spec.group`: "{expected}"')
     if spec.group or spec.version != "v1":

@@ -7,7 +7,9 @@ from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.serialization.fields import enum_of
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 
-APPROVED, DENIED, FAILED = "Approved", "Denied", "Failed"
+APPROVED = "Approved"
+DENIED = "Denied"
+FAILED = "Failed"
 USAGES = enum_of(CertificateSigningRequestSpec, "usages")
 LIFETIME_S_MIN, SIGNER_MAX = 600, 571
 

@@ -75,7 +75,9 @@ def _validate_data(spec: core.PersistentVolumeClaimSpec, path: str, errors: Fiel
             _validate_source(getattr(spec, field), f"{path}.{field}", errors)
     if not spec.HasField("dataSource") or not spec.HasField("dataSourceRef"):
         return
-    source, ref, placeholder = spec.dataSource, spec.dataSourceRef, Verbatim("{}")
+    source = spec.dataSource
+    ref = spec.dataSourceRef
+    placeholder = Verbatim("{}")
     if ref.namespace:
         errors.invalid(path, placeholder, "may not be specified when dataSourceRef.namespace is specified")
     elif (source.apiGroup, source.kind, source.name) != (ref.apiGroup, ref.kind, ref.name):
@@ -111,7 +113,8 @@ def validate_claim_update(
             setattr(allowed, name, getattr(new.spec, name))
     if not meta.equal(new.spec, allowed):
         errors.forbidden("spec", IMMUTABLE_SPEC)
-    requested, before = claims.size(new.spec.resources.requests), claims.size(old.spec.resources.requests)
+    requested = claims.size(new.spec.resources.requests)
+    before = claims.size(old.spec.resources.requests)
     if requested < before and requested <= claims.size(old.status.capacity):
         errors.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity")
     modes = [spec.volumeMode if spec.HasField("volumeMode") else NULL for spec in (new.spec, old.spec)]

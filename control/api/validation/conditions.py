@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     )
 
 STATUSES = enum_of(Condition, "status")
-REASON_MAX, MESSAGE_MAX = 1 << 10, 32 << 10
+REASON_MAX = 1 << 10
+MESSAGE_MAX = 32 << 10
 REASON = "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?"
 REASON_RULE = names.regex_error(
     "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric "

@@ -58,7 +58,8 @@ class Pod:
 
 def validate_containers(pod: Pod, path: str, errors: FieldErrors) -> None:
     """Check the containers of all three lists."""
-    containers, at = pod.spec.containers, f"{path}.containers"
+    containers = pod.spec.containers
+    at = f"{path}.containers"
     if not containers:
         errors.required(at)
     seen: set[str] = set()
@@ -102,7 +103,8 @@ def _validate_ephemeral(pod: Pod, path: str, errors: FieldErrors) -> None:
     others = {container.name for container in (*pod.spec.containers, *pod.spec.initContainers)}
     seen = {*others}
     for index, ephemeral in enumerate(pod.spec.ephemeralContainers):
-        at, container = f"{path}[{index}]", core.Container()
+        at = f"{path}[{index}]"
+        container = core.Container()
         container.ParseFromString(ephemeral.ephemeralContainerCommon.SerializeToString())
         _validate_container(container, at, pod, errors)
         _validate_image(container, at, errors)
@@ -154,7 +156,8 @@ def _validate_image(container: core.Container, path: str, errors: FieldErrors) -
 
 def _validate_hooks_and_probes(container: core.Container, path: str, pod: Pod, errors: FieldErrors) -> None:
     """Check the hooks and probes."""
-    grace_s, lifecycle = pod.spec.terminationGracePeriodSeconds, container.lifecycle
+    grace_s = pod.spec.terminationGracePeriodSeconds
+    lifecycle = container.lifecycle
     for name in ("postStart", "preStop"):
         if lifecycle.HasField(name):
             validate_handler(getattr(lifecycle, name), f"{path}.lifecycle.{name}", grace_s, errors)
@@ -247,7 +250,8 @@ def _validate_env_from(source: core.EnvFromSource, path: str, index: int, errors
         errors.invalid_for_each(f"{path}[{index}].prefix", source.prefix, names.env_name(source.prefix))
     present = [name for name in ("configMapRef", "secretRef") if source.HasField(name)]
     for kind in present:
-        at, name = f"{path}[{index}].{kind}.name", getattr(source, kind).localObjectReference.name
+        at = f"{path}[{index}].{kind}.name"
+        name = getattr(source, kind).localObjectReference.name
         if not name:
             errors.required(at)
         else:

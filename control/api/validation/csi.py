@@ -16,7 +16,9 @@ LIFECYCLES = enum_of(storage.CSIDriverSpec, "volumeLifecycleModes")
 TOKEN_S_MIN, TOKEN_S_MAX = 600, 1 << 32
 NODE_ID_MAX = 256
 UPDATE_PERIOD_S_MIN = 10
-PARAMETERS_MAX, PARAMETERS_BYTES_MAX, MESSAGE_BYTES_MAX = 512, 256 << 10, 1024
+PARAMETERS_MAX = 512
+PARAMETERS_BYTES_MAX = 256 << 10
+MESSAGE_BYTES_MAX = 1024
 ONE_SOURCE = "must specify exactly one of inlineVolumeSpec and persistentVolumeName"
 
 
@@ -107,7 +109,8 @@ def validate_capacity_update(
 
 def validate_attachment(attachment: storage.VolumeAttachment, errors: FieldErrors) -> None:
     """Check the driver, the volume and the node, and the size of what the driver reports."""
-    spec, source = attachment.spec, attachment.spec.source
+    spec = attachment.spec
+    source = attachment.spec.source
     volume_sources.validate_driver(spec.attacher, "spec.attacher", errors)
     if source.HasField("persistentVolumeName") and source.HasField("inlineVolumeSpec"):
         errors.forbidden("spec.source", ONE_SOURCE)

@@ -76,7 +76,8 @@ def check_nulls(value: JSON, schema: dict[str, Any], path: str, errors: FieldErr
 
 def known_format(schema: dict[str, Any]) -> str:
     """The format; empty if Kubernetes does not know it for the schema's type."""
-    type_, format_ = schema.get("type", "string"), str(schema["format"])
+    type_ = schema.get("type", "string")
+    format_ = str(schema["format"])
     known = FORMATS if type_ == "string" else NUMBER_FORMATS.get(type_, ())
     return format_ if format_.replace("-", "") in known else ""
 
@@ -98,7 +99,8 @@ def _type_of(value: JSON) -> str:
 
 
 def _check_type(value: JSON, schema: dict[str, Any], format_: str, path: str, errors: FieldErrors) -> bool:
-    expected, actual = "integer,string" if schema.get(INT_OR_STRING) else schema.get("type", ""), _type_of(value)
+    expected = "integer,string" if schema.get(INT_OR_STRING) else schema.get("type", "")
+    actual = _type_of(value)
     if (
         actual in expected.split(",")
         or (actual, expected) == ("integer", "number")
@@ -106,7 +108,8 @@ def _check_type(value: JSON, schema: dict[str, Any], format_: str, path: str, er
     ):
         return True
     if format_ and actual not in ("string", "array", "null"):
-        expected, actual = format_, GO_FORMATS.get(actual, "")
+        expected = format_
+        actual = GO_FORMATS.get(actual, "")
     if expected:
         errors.invalid_type(path, actual, f'{path} in body must be of type {expected}: "{actual}"')
     return not expected
@@ -184,7 +187,8 @@ def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, err
         errors.invalid(path, len(value), message)
     if len(value) > schema.get("maxProperties", len(value)):
         errors.too_many(path, len(value), schema["maxProperties"])
-    properties, others = schema.get("properties", {}), schema.get("additionalProperties")
+    properties = schema.get("properties", {})
+    others = schema.get("additionalProperties")
     for key, item in value.items():
         child = properties.get(key, others)
         if isinstance(child, dict):
@@ -224,7 +228,8 @@ def _check_list(value: list[JSON], schema: dict[str, Any], path: str, errors: Fi
 
 def _keys(value: list[JSON], schema: dict[str, Any]) -> Iterator[tuple[int, JSON]]:
     """(index, value) of what must be unique: the items of a set, or the keys of the items of a map-like list."""
-    type_, keys = schema.get(LIST_TYPE), schema.get(LIST_KEYS, ())
+    type_ = schema.get(LIST_TYPE)
+    keys = schema.get(LIST_KEYS, ())
     for index, item in enumerate(value):
         if type_ == "set":
             yield index, item

@@ -62,7 +62,8 @@ def validate_definition(definition: pb.CustomResourceDefinition, errors: FieldEr
 
 
 def _validate_conversion(conversion: pb.CustomResourceConversion, errors: FieldErrors) -> None:
-    path, versions = "spec.conversion", conversion.webhook.conversionReviewVersions
+    path = "spec.conversion"
+    versions = conversion.webhook.conversionReviewVersions
     errors.one_of(f"{path}.strategy", conversion.strategy, enum_of(conversion, "strategy"))
     if conversion.strategy != "Webhook":
         has_client = conversion.webhook.HasField("clientConfig")
@@ -82,7 +83,8 @@ def _validate_conversion(conversion: pb.CustomResourceConversion, errors: FieldE
 
 def _validate_names(crd_names: pb.CustomResourceDefinitionNames, errors: FieldErrors) -> None:
     for name in ("plural", "singular", "kind", "listKind"):
-        value, path = getattr(crd_names, name), f"spec.names.{name}"
+        value = getattr(crd_names, name)
+        path = f"spec.names.{name}"
         if not value:
             errors.required(path)
         elif name in ("kind", "listKind"):
@@ -98,7 +100,8 @@ def _validate_names(crd_names: pb.CustomResourceDefinitionNames, errors: FieldEr
 
 def _validate_versions(definition: pb.CustomResourceDefinition, errors: FieldErrors) -> None:
     versions = definition.spec.versions
-    version_names, path = [version.name for version in versions], "spec.versions"
+    version_names = [version.name for version in versions]
+    path = "spec.versions"
     if len(set(version_names)) != len(version_names):
         errors.invalid(path, version_names, "must contain unique version names")
     if sum(version.storage for version in versions) != 1:
@@ -145,7 +148,9 @@ def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], erro
 def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, errors: FieldErrors) -> None:
     if not version.schema.HasField("openAPIV3Schema"):
         return
-    schema, path, known = encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", len(errors.causes)
+    schema = encode(version.schema.openAPIV3Schema)
+    path = f"{path}.openAPIV3Schema"
+    known = len(errors.causes)
     check_schema(schema, path, errors, version.subresources.HasField("status"))
     if len(errors.causes) == known and has_rules(schema):
         from knarr.control.api.custom.cel_rules import validate_rules

@@ -161,7 +161,8 @@ def _validate_device_claim(claim: resource.DeviceClaim, path: str, errors: Field
         _validate_request_names(constraint.requests, claim, f"{path}.constraints[{index}].requests", errors)
         field = "matchAttribute" if constraint.HasField("matchAttribute") else "distinctAttribute"
         if constraint.HasField(field):
-            at, attribute = f"{path}.constraints[{index}].{field}", getattr(constraint, field)
+            at = f"{path}.constraints[{index}].{field}"
+            attribute = getattr(constraint, field)
             _validate_attribute_name(attribute, at, errors)
             if "/" not in attribute:
                 errors.invalid(at, attribute, "a fully qualified name must be a domain and a name separated by a slash")
@@ -312,7 +313,8 @@ def _validate_attribute_name(name: str, path: str, errors: FieldErrors) -> None:
 
 def _validate_binding_conditions(device: resource.Device, path: str, errors: FieldErrors) -> None:
     for field, other in permutations(("bindingConditions", "bindingFailureConditions")):
-        conditions, at = getattr(device, field), f"{path}.{field}"
+        conditions = getattr(device, field)
+        at = f"{path}.{field}"
         errors.max_items(at, conditions, CONDITIONS_MAX)
         errors.unique(at, conditions)
         for index, condition in enumerate(conditions):

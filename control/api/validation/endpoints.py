@@ -84,7 +84,8 @@ def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, erro
 
 
 def _validate_slice_address(type_: str, text: str, path: str, index: int, errors: FieldErrors) -> None:
-    at, address = f"{path}[{index}]", names.parse_address(text)
+    at = f"{path}[{index}]"
+    address = names.parse_address(text)
     if type_ == "FQDN":
         _validate_domain(text, at, errors)
     elif type_ in ADDRESS_TYPES:

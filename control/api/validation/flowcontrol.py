@@ -95,7 +95,8 @@ def _validate_subject(subject: flowcontrol.Subject, path: str, errors: FieldErro
         elif kind == subject.kind and not getattr(subject, name).name:
             errors.required(f"{path}.{name}.name")
     if subject.kind == "ServiceAccount" and subject.HasField("serviceAccount"):
-        account, at = subject.serviceAccount, f"{path}.serviceAccount"
+        account = subject.serviceAccount
+        at = f"{path}.serviceAccount"
         errors.name(f"{at}.namespace", account.namespace, names.dns_label, "must specify namespace for service account")
         if account.name not in ("", "*"):
             errors.name(f"{at}.name", account.name, names.dns_subdomain)
@@ -117,7 +118,8 @@ def _validate_list(values: Sequence[str], path: str, errors: FieldErrors) -> Non
 
 def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, errors: FieldErrors) -> None:
     """Check the share of the server's capacity, and what happens to requests beyond it."""
-    spec, is_exempt = level.spec, level.metadata.name == EXEMPT
+    spec = level.spec
+    is_exempt = level.metadata.name == EXEMPT
     errors.enum("spec", spec, "type")
     if (spec.type == "Exempt") != is_exempt:
         errors.invalid("spec.type", spec.type, f"must be 'Exempt' if and only if `name` is {EXEMPT!r}")

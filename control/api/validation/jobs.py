@@ -102,7 +102,8 @@ def _validate_job_spec(spec: batch.JobSpec, path: str, errors: FieldErrors) -> N
             errors.too_long(f"{path}.managedBy", MANAGER_MAX)
     _validate_mode(spec, path, errors)
     if spec.HasField("podFailurePolicy"):
-        rules, at = spec.podFailurePolicy.rules, f"{path}.podFailurePolicy.rules"
+        rules = spec.podFailurePolicy.rules
+        at = f"{path}.podFailurePolicy.rules"
         errors.max_items(at, rules, RULES_MAX)
         for index, rule in enumerate(rules):
             _validate_failure_rule(spec, rule, f"{at}[{index}]", errors)
@@ -127,7 +128,8 @@ def _validate_mode(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
 
 
 def _validate_indexed(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
-    failed, at = spec.maxFailedIndexes, f"{path}.maxFailedIndexes"
+    failed = spec.maxFailedIndexes
+    at = f"{path}.maxFailedIndexes"
     at_most = "must be less than or equal to"
     if not spec.HasField("completions"):
         errors.required(f"{path}.completions", "when completion mode is Indexed")
@@ -164,7 +166,8 @@ def _validate_success(spec: batch.JobSpec, path: str, errors: FieldErrors) -> No
     if spec.completionMode != "Indexed":
         errors.invalid(path, go_json(spec.successPolicy), "requires indexed completion mode")
         return
-    rules, path = spec.successPolicy.rules, f"{path}.rules"
+    rules = spec.successPolicy.rules
+    path = f"{path}.rules"
     if not rules:
         errors.required(path, "at least one rules must be specified when the successPolicy is specified")
     errors.max_items(path, rules, RULES_MAX)
@@ -184,7 +187,9 @@ def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, p
             errors.invalid(f"{path}.succeededIndexes", rule.succeededIndexes, message)
     if not rule.HasField("succeededCount"):
         return
-    at, count, at_most = f"{path}.succeededCount", rule.succeededCount, "must be less than or equal to"
+    at = f"{path}.succeededCount"
+    count = rule.succeededCount
+    at_most = "must be less than or equal to"
     errors.at_least(at, count, 0)
     if count > spec.completions:
         errors.invalid(at, count, f"{at_most} {spec.completions} (the number of specified completions)")
@@ -210,7 +215,8 @@ def _validate_failure_rule(
         _validate_exit_codes(spec.template.spec, rule.onExitCodes, f"{path}.onExitCodes", errors)
     errors.max_items(f"{path}.onPodConditions", rule.onPodConditions, PATTERNS_MAX)
     for index, pattern in enumerate(rule.onPodConditions):
-        pattern_path, statuses = f"{path}.onPodConditions[{index}]", enum_of(pattern, "status")
+        pattern_path = f"{path}.onPodConditions[{index}]"
+        statuses = enum_of(pattern, "status")
         errors.invalid_for_each(f"{pattern_path}.type", pattern.type, names.qualified(pattern.type))
         if not pattern.status:
             errors.required(f"{pattern_path}.status", _valid_values(statuses))
@@ -224,7 +230,8 @@ def _validate_failure_rule(
 def _validate_exit_codes(
     pod: core.PodSpec, codes: batch.PodFailurePolicyOnExitCodesRequirement, path: str, errors: FieldErrors
 ) -> None:
-    values, at = [*codes.values], f"{path}.values"
+    values = [*codes.values]
+    at = f"{path}.values"
     if not codes.operator:
         errors.required(f"{path}.operator", _valid_values(enum_of(codes, "operator")))
     errors.one_of(f"{path}.operator", codes.operator, enum_of(codes, "operator"), required=False)
@@ -280,7 +287,9 @@ def validate_job_update(new: batch.Job, old: batch.Job, errors: FieldErrors) -> 
 
 def validate_cron_job(job: batch.CronJob, errors: FieldErrors) -> None:
     """Check the schedule, the concurrency policy, the job template and the limits."""
-    spec, template, path = job.spec, job.spec.jobTemplate.spec, "spec.jobTemplate.spec"
+    spec = job.spec
+    template = job.spec.jobTemplate.spec
+    path = "spec.jobTemplate.spec"
     _validate_schedule(spec, errors)
     errors.one_of("spec.concurrencyPolicy", spec.concurrencyPolicy, CONCURRENCY)
     _validate_job_spec(template, path, errors)

@@ -68,7 +68,8 @@ def _validate_uncounted(uncounted: batch.UncountedTerminatedPods, errors: FieldE
 
 def _validate_completion(job: batch.Job, changes: _Changes, errors: FieldErrors) -> None:
     """Check the terminal conditions and the completion time."""
-    status, is_complete = job.status, _has_condition(job, "Complete")
+    status = job.status
+    is_complete = _has_condition(job, "Complete")
     for other in ("Failed", "FailureTarget"):
         if is_complete and _has_condition(job, other) and changes("Complete", other):
             errors.invalid("status.conditions", None, BOTH.format("Complete", other))
@@ -97,7 +98,8 @@ def _validate_finished(job: batch.Job, changes: _Changes, errors: FieldErrors) -
     """A finished job has started, and has no pods left."""
     if not _has_condition(job, "Finished"):
         return
-    status, uncounted = job.status, job.status.uncountedTerminatedPods
+    status = job.status
+    uncounted = job.status.uncountedTerminatedPods
     if changes("Finished", "active") and status.active > 0:
         errors.invalid("status.active", status.active, "active>0 is invalid for finished job")
     never_ran = job.spec.suspend and job.spec.HasField("completions") and not job.spec.completions
@@ -145,7 +147,9 @@ def _validate_success(job: batch.Job, errors: FieldErrors) -> None:
 
 def _validate_progress(new: batch.Job, old: batch.Job, errors: FieldErrors) -> None:
     """Terminal conditions cannot be removed, and counts cannot decrease."""
-    spec, status, before = new.spec, new.status, old.status
+    spec = new.spec
+    status = new.status
+    before = old.status
     for type_ in TERMINAL:
         if _has_condition(old, type_) and not _has_condition(new, type_):
             errors.invalid("status.conditions", None, f"cannot disable the terminal {type_}=True condition")

@@ -44,7 +44,9 @@ def _validate_sub_path(mount: core.VolumeMount, path: str, at: str, errors: Fiel
 
 
 def _validate_propagation(mount: core.VolumeMount, container: core.Container, path: str, errors: FieldErrors) -> None:
-    propagation, read_only, at = mount.mountPropagation, mount.recursiveReadOnly, f"{path}.recursiveReadOnly"
+    propagation = mount.mountPropagation
+    read_only = mount.recursiveReadOnly
+    at = f"{path}.recursiveReadOnly"
     if mount.HasField("mountPropagation") and propagation not in PROPAGATIONS:
         errors.not_supported(f"{path}.mountPropagation", propagation, PROPAGATIONS)
     if propagation == "Bidirectional" and not container.securityContext.privileged:
@@ -67,7 +69,9 @@ def validate_devices(
     seen_paths: set[str] = set()
     mounts = {mount.name: mount.mountPath for mount in container.volumeMounts}
     for index, device in enumerate(container.volumeDevices):
-        name, at_name, at_path = device.name, f"{path}[{index}].name", f"{path}[{index}].devicePath"
+        name = device.name
+        at_name = f"{path}[{index}].name"
+        at_path = f"{path}[{index}].devicePath"
         if not name:
             errors.required(at_name)
         if name in seen_names:

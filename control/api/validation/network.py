@@ -223,7 +223,9 @@ def _validate_parameters(
     parameters: networking.IngressClassParametersReference, path: str, errors: FieldErrors
 ) -> None:
     _validate_reference(parameters, path, errors)
-    scope, namespace, at = parameters.scope, parameters.namespace, f"{path}.namespace"
+    scope = parameters.scope
+    namespace = parameters.namespace
+    at = f"{path}.namespace"
     if scope not in SCOPES:
         errors.not_supported(f"{path}.scope", scope, SCOPES)
     elif scope == "Cluster":

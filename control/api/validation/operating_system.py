@@ -76,7 +76,8 @@ def _account_problems(text: str) -> Iterator[str]:
 
 
 def _validate_host_processes(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
-    shared, settings = spec.securityContext.windowsOptions, set()
+    shared = spec.securityContext.windowsOptions
+    settings = set()
     for at, container in all_containers(spec, path):
         own = container.securityContext.windowsOptions
         is_host_process = own.hostProcess if own.HasField("hostProcess") else shared.hostProcess

@@ -11,10 +11,8 @@ from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 NODE_OPERATORS = enum_of(core.NodeSelectorRequirement, "operator")
 EFFECTS = enum_of(core.Taint, "effect")
-REQUIRED, PREFERRED = (
-    "requiredDuringSchedulingIgnoredDuringExecution",
-    "preferredDuringSchedulingIgnoredDuringExecution",
-)
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
 def validate_tolerations(tolerations: Iterable[core.Toleration], path: str, errors: FieldErrors) -> None:
@@ -106,7 +104,8 @@ def _validate_selected_twice(keys: Sequence[str], selector: LabelSelector, path:
 
 def validate_affinity(affinity: core.Affinity, path: str, errors: FieldErrors) -> None:
     """Check node affinity, pod affinity and pod anti-affinity."""
-    nodes, at = affinity.nodeAffinity, f"{path}.nodeAffinity"
+    nodes = affinity.nodeAffinity
+    at = f"{path}.nodeAffinity"
     if nodes.HasField(REQUIRED):
         validate_node_selector(nodes.requiredDuringSchedulingIgnoredDuringExecution, f"{at}.{REQUIRED}", errors)
     for index, preferred in enumerate(nodes.preferredDuringSchedulingIgnoredDuringExecution):

@@ -38,7 +38,8 @@ DEADLINE_S_MAX = 2**31 - 1
 HOSTNAME_MAX = 64
 NAMESERVERS_MAX, SEARCHES_MAX, SEARCH_CHARS_MAX = 3, 32, 2048
 
-MIRROR, DELETION_COST = "kubernetes.io/config.mirror", "controller.kubernetes.io/pod-deletion-cost"
+MIRROR = "kubernetes.io/config.mirror"
+DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 SECCOMP = ("seccomp.security.alpha.kubernetes.io/pod", "container.seccomp.security.alpha.kubernetes.io/")
 """Annotations that are validated, or their prefixes."""
 
@@ -70,7 +71,8 @@ def _validate_apparmor_agrees(
     annotations: Mapping[str, str], spec: core.PodSpec, path: str, errors: FieldErrors
 ) -> None:
     for at, container in all_containers(spec, path) if annotations else ():
-        own, at = container.securityContext.appArmorProfile, f"{at}.securityContext.appArmorProfile"
+        own = container.securityContext.appArmorProfile
+        at = f"{at}.securityContext.appArmorProfile"
         profile = own if own.type else spec.securityContext.appArmorProfile
         annotated = apparmor.annotated_profile(annotations, container.name)
         if annotated is None or profile.type not in enum_of(profile, "type"):
@@ -172,7 +174,8 @@ def _validate_containers_fit(spec: core.PodSpec, path: str, errors: FieldErrors)
     """The containers' requests and huge pages must fit the pod's in total, and their other limits individually."""
     pod = core.Pod(spec=spec)
     for field in ("requests", "limits"):
-        pod_level, total = getattr(spec.resources, field), container_total(pod, attrgetter(field))
+        pod_level = getattr(spec.resources, field)
+        total = container_total(pod, attrgetter(field))
         for name, value in sorted(amounts(pod_level).items()):
             if total.get(name, value) > value and (field == "requests" or name.startswith(HUGE_PAGES)):
                 aggregate = f"aggregate container {field} of {text_of(name, total[name])}"
@@ -226,7 +229,8 @@ def _validate_gates(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
         errors.invalid_for_each(at, gate.conditionType, names.qualified(gate.conditionType))
     seen = set()
     for index, scheduling_gate in enumerate(spec.schedulingGates):
-        at, name = f"{path}.schedulingGates[{index}]", scheduling_gate.name
+        at = f"{path}.schedulingGates[{index}]"
+        name = scheduling_gate.name
         errors.invalid_for_each(at, name, names.qualified(name))
         if name in seen:
             errors.duplicate(at, name)

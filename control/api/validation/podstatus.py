@@ -50,7 +50,8 @@ def _validate_conditions(status: core.PodStatus, errors: FieldErrors) -> None:
 
 def _validate_nomination(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """A node can be nominated only until the pod is bound."""
-    node, path = new.status.nominatedNodeName, "status.nominatedNodeName"
+    node = new.status.nominatedNodeName
+    path = "status.nominatedNodeName"
     if node and node != old.status.nominatedNodeName:
         errors.invalid_for_each(path, node, names.dns_subdomain(node))
         if old.spec.nodeName:
@@ -125,7 +126,8 @@ def _validate_device(device: core.ResourceHealth, path: str, errors: FieldErrors
 
 
 def _validate_claims(statuses: Sequence[core.PodResourceClaimStatus], spec: core.PodSpec, errors: FieldErrors) -> None:
-    known, seen = {claim.name for claim in spec.resourceClaims}, set[str]()
+    known = {claim.name for claim in spec.resourceClaims}
+    seen = set[str]()
     for index, status in enumerate(statuses):
         path = f"status.resourceClaimStatuses[{index}]"
         if status.name not in known:

@@ -55,7 +55,8 @@ def _validate_annotations(new: Mapping[str, str], old: Mapping[str, str], errors
 
 
 def _validate_deadline(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors) -> None:
-    path, seconds = "spec.activeDeadlineSeconds", new.activeDeadlineSeconds
+    path = "spec.activeDeadlineSeconds"
+    seconds = new.activeDeadlineSeconds
     if new.HasField("activeDeadlineSeconds"):
         errors.invalid_for_each(path, seconds, names.in_range(seconds, 0, DEADLINE_S_MAX))
         if old.HasField("activeDeadlineSeconds") and seconds > old.activeDeadlineSeconds:

@@ -55,7 +55,8 @@ def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, errors: 
         path = f"spec.mutations[{index}]"
         errors.one_of(f"{path}.patchType", mutation.patchType, [*PATCHES])
         for type_, member in PATCHES.items() if mutation.patchType in PATCHES else ():
-            at, condition = f"{path}.{member}", f"be specified when patchType is {mutation.patchType}"
+            at = f"{path}.{member}"
+            condition = f"be specified when patchType is {mutation.patchType}"
             if type_ != mutation.patchType:
                 if mutation.HasField(member):
                     errors.invalid(at, f"{{{member}}}", f"must not {condition}")

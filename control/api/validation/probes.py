@@ -15,7 +15,8 @@ def validate_probe(name: str, probe: core.Probe, path: str, errors: FieldErrors)
     validate_handler(probe.handler, path, 0, errors)
     for field in ("initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"):
         errors.at_least(f"{path}.{field}", getattr(probe, field), 0)
-    at, grace_s = f"{path}.terminationGracePeriodSeconds", probe.terminationGracePeriodSeconds
+    at = f"{path}.terminationGracePeriodSeconds"
+    grace_s = probe.terminationGracePeriodSeconds
     has_grace = probe.HasField("terminationGracePeriodSeconds")
     if has_grace and grace_s <= 0:
         errors.invalid(at, grace_s, "must be greater than 0")

@@ -80,7 +80,8 @@ def validate_quota_update(new: core.ResourceQuota, old: core.ResourceQuota, erro
 
 
 def _validate_scopes(scopes: Sequence[str], hard: Iterable[str], errors: FieldErrors) -> None:
-    path, value = "spec.scopes", [*scopes]
+    path = "spec.scopes"
+    value = [*scopes]
     for scope in scopes:
         if scope not in SCOPES:
             errors.invalid(path, value, "unsupported scope")
@@ -103,7 +104,8 @@ def _validate_opposites(scopes: Iterable[str], value: object, path: str, errors:
 def _validate_condition(
     condition: core.ScopedResourceSelectorRequirement, spec: core.ResourceQuotaSpec, path: str, errors: FieldErrors
 ) -> None:
-    operator, values = condition.operator, [*condition.values]
+    operator = condition.operator
+    values = [*condition.values]
     if condition.scopeName not in SCOPES:
         errors.invalid(f"{path}.scopeName", condition.scopeName, "unsupported scope")
     for _ in _out_of_scope(condition.scopeName, spec.hard):
@@ -171,7 +173,8 @@ def _validate_order(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], p
 
 def _validate_ratios(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, errors: FieldErrors) -> None:
     for name, ratio in amounts["maxLimitRequestRatio"].items():
-        at, ratio_text = f"{path}.maxLimitRequestRatio[{name}]", item.maxLimitRequestRatio[name].string
+        at = f"{path}.maxLimitRequestRatio[{name}]"
+        ratio_text = item.maxLimitRequestRatio[name].string
         low, high = amounts["min"].get(name), amounts["max"].get(name)
         if ratio < 1:
             errors.invalid(at, ratio_text, f"ratio {ratio_text} is less than 1")

@@ -48,7 +48,8 @@ def _validate_urls(rule: rbac.PolicyRule, namespaced: bool, path: str, errors: F
 
 def validate_binding(binding: rbac.RoleBinding | rbac.ClusterRoleBinding, errors: FieldErrors) -> None:
     """Check the reference to the role, and the subjects."""
-    role, is_namespaced = binding.roleRef, isinstance(binding, rbac.RoleBinding)
+    role = binding.roleRef
+    is_namespaced = isinstance(binding, rbac.RoleBinding)
     kinds = ("Role", "ClusterRole") if is_namespaced else ("ClusterRole",)
     if role.apiGroup != GROUP:
         errors.not_supported("roleRef.apiGroup", role.apiGroup, (GROUP,))

@@ -58,7 +58,8 @@ def validate_object_reference(
 
 def validate_value_from(variable: core.EnvVar, path: str, errors: FieldErrors) -> None:
     """Check the source of an environment variable. There must be exactly one, and no ``value``."""
-    source, at = variable.valueFrom, f"{path}.valueFrom"
+    source = variable.valueFrom
+    at = f"{path}.valueFrom"
     if source.HasField("fieldRef"):
         validate_field_ref(source.fieldRef, f"{at}.fieldRef", IN_ENV, errors)
     if source.HasField("resourceFieldRef"):
@@ -103,7 +104,8 @@ def validate_env_volumes(
     for index, variable in enumerate(env):
         if not variable.valueFrom.HasField("fileKeyRef"):
             continue
-        at, name = f"{path}[{index}].valueFrom.fileKeyRef.volumeName", variable.valueFrom.fileKeyRef.volumeName
+        at = f"{path}[{index}].valueFrom.fileKeyRef.volumeName"
+        name = variable.valueFrom.fileKeyRef.volumeName
         source = next((volume.volumeSource for volume in volumes if volume.name == name), None)
         if source is None:
             errors.not_found(at, name)

@@ -127,7 +127,8 @@ def validate_requirements(
 
 def _validate_request(name: str, resources: core.ResourceRequirements, path: str, errors: FieldErrors) -> None:
     ignored = FieldErrors()
-    request, at = resources.requests[name], f"{path}.requests"
+    request = resources.requests[name]
+    at = f"{path}.requests"
     request_value = value_of(request, at, ignored)
     if name not in resources.limits:
         if not can_be_overcommitted(name):
@@ -156,7 +157,8 @@ def _validate_claims(
 ) -> None:
     seen: set[str] = set()
     for index, claim in enumerate(claims):
-        at, key = f"{path}[{index}]", f"{claim.name}/{claim.request}" if claim.request else claim.name
+        at = f"{path}[{index}]"
+        key = f"{claim.name}/{claim.request}" if claim.request else claim.name
         if not claim.name:
             errors.required(at)
             continue

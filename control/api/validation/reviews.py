@@ -8,8 +8,10 @@ def validate_access_review(
     review: pb.SubjectAccessReview | pb.SelfSubjectAccessReview | pb.LocalSubjectAccessReview, errors: FieldErrors
 ) -> None:
     """A review has no name, and asks about one resource or path, for a user or group."""
-    spec, is_local = review.spec, isinstance(review, pb.LocalSubjectAccessReview)
-    has_resource, has_path = spec.HasField("resourceAttributes"), spec.HasField("nonResourceAttributes")
+    spec = review.spec
+    is_local = isinstance(review, pb.LocalSubjectAccessReview)
+    has_resource = spec.HasField("resourceAttributes")
+    has_path = spec.HasField("nonResourceAttributes")
     if has_resource and has_path:
         errors.invalid("spec.nonResourceAttributes", None, "cannot be specified in combination with resourceAttributes")
     if not has_resource and not has_path:

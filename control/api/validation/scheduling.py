@@ -8,7 +8,8 @@ from knarr.protos.k8s.scheduling_v1_pb2 import PriorityClass
 
 def validate_priority_class(priority_class: PriorityClass, errors: FieldErrors) -> None:
     """Names that begin with ``system-``, and values above ``USER_MAX``, are reserved for the cluster's own classes."""
-    name, value = priority_class.metadata.name, priority_class.value
+    name = priority_class.metadata.name
+    value = priority_class.value
     if name.startswith("system-"):
         known = priorities.SYSTEM.get(name)
         problem = f"{name} is not a known system priority class"

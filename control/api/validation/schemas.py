@@ -49,7 +49,8 @@ def check_schema(schema: Schema, path: str, errors: FieldErrors, has_status: boo
         _check_root_with_status(schema, path, errors)
     if schema.get("nullable"):
         errors.forbidden(f"{path}.nullable", "nullable cannot be true at the root")
-    nodes, known = [*_walk(schema, path)], len(errors.causes)
+    nodes = [*_walk(schema, path)]
+    known = len(errors.causes)
     if not any(_is_unsupported(node) for _, node in nodes):
         _check_root(schema, path, errors)
         _check(schema, path, "at the root", errors)
@@ -217,7 +218,9 @@ def _check_pattern(schema: Schema, path: str, errors: FieldErrors) -> None:
 def _check_rules(rules: Iterable[Schema], path: str, errors: FieldErrors) -> None:
     """Check the fields of CEL rules, but not their expressions."""
     for index, rule in enumerate(rules):
-        at, message, expression = f"{path}[{index}]", rule.get("message", ""), rule.get("rule", "").strip()
+        at = f"{path}[{index}]"
+        message = rule.get("message", "")
+        expression = rule.get("rule", "").strip()
         if not expression:
             errors.required(f"{at}.rule", "rule is not specified")
         elif message and not message.strip():
@@ -239,7 +242,8 @@ def _check_list_type(schema: Schema, path: str, errors: FieldErrors) -> None:
             _require(schema, "type", type_, f"{name} is specified", path, errors)
             if schema[name] not in known:
                 errors.not_supported(f"{path}.{name}", schema[name], known, in_order=True)
-    list_type, items = schema.get(LIST_TYPE), schema.get("items")
+    list_type = schema.get(LIST_TYPE)
+    items = schema.get("items")
     if LIST_KEYS in schema:
         _require(schema, LIST_TYPE, "map", f"{LIST_KEYS} is non-empty", path, errors)
     if list_type == "map":
@@ -273,7 +277,8 @@ def _check_map_list(keys: list[str], items: object, path: str, errors: FieldErro
     if len({*keys}) < len(keys):
         errors.invalid(f"{path}.{LIST_KEYS}", keys, "must not contain duplicate entries")
     for key in keys:
-        member, at = items.get("properties", {}).get(key), f"{path}.items.properties[{key}]"
+        member = items.get("properties", {}).get(key)
+        at = f"{path}.items.properties[{key}]"
         if member is None:
             errors.invalid(f"{path}.{LIST_KEYS}", keys, "entries must all be names of item properties")
             continue

@@ -17,12 +17,14 @@ PROFILES = enum_of(core.SeccompProfile, "type")
 PROFILE_PATH_MAX = 4095
 SYSCTL = re.compile(r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?")
 SYSCTL_MAX = 253
-IPC_SYSCTLS, NET_SYSCTLS = ("kernel/shm", "kernel/msg", "fs/mqueue/", "kernel/sem"), ("net/",)
+IPC_SYSCTLS = ("kernel/shm", "kernel/msg", "fs/mqueue/", "kernel/sem")
+NET_SYSCTLS = ("net/",)
 
 
 def validate_pod_security(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """Check the security context that all containers of a pod have in common."""
-    security, at = spec.securityContext, f"{path}.securityContext"
+    security = spec.securityContext
+    at = f"{path}.securityContext"
     for name in ("fsGroup", "runAsUser", "runAsGroup"):
         _validate_id(getattr(security, name), f"{at}.{name}", errors)
     for index, group in enumerate(security.supplementalGroups):
@@ -71,7 +73,8 @@ def _validate_profiles(
 def _validate_seccomp(security: core.SecurityContext | core.PodSecurityContext, path: str, errors: FieldErrors) -> None:
     if not security.HasField("seccompProfile"):
         return
-    profile, at = security.seccompProfile, f"{path}.localhostProfile"
+    profile = security.seccompProfile
+    at = f"{path}.localhostProfile"
     if not profile.type:
         errors.required(f"{path}.type", "type is required when seccompProfile is set")
     elif profile.type not in PROFILES:
@@ -90,7 +93,8 @@ def _validate_apparmor(
 ) -> None:
     if not security.HasField("appArmorProfile"):
         return
-    profile, at = security.appArmorProfile, f"{path}.localhostProfile"
+    profile = security.appArmorProfile
+    at = f"{path}.localhostProfile"
     name = profile.localhostProfile
     if not profile.type:
         errors.required(f"{path}.type", "type is required when appArmorProfile is set")
@@ -110,7 +114,8 @@ def _validate_apparmor(
 def _validate_sysctls(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     seen = set()
     for index, entry in enumerate(spec.securityContext.sysctls):
-        at, name = f"{path}[{index}].name", entry.name
+        at = f"{path}[{index}].name"
+        name = entry.name
         if not name:
             errors.required(at)
         elif len(name) > SYSCTL_MAX or not SYSCTL.fullmatch(name):

@@ -82,7 +82,8 @@ def _validate_affinity(spec: core.ServiceSpec, errors: FieldErrors) -> None:
 
 def validate_addresses(spec: core.ServiceSpec, errors: FieldErrors) -> None:
     """Check the cluster IPs and their families."""
-    path, addresses = "spec.clusterIPs", [*spec.clusterIPs]
+    path = "spec.clusterIPs"
+    addresses = [*spec.clusterIPs]
     if spec.clusterIP and not addresses:
         errors.required(path)
     elif spec.clusterIP != (addresses or [""])[0]:
@@ -138,7 +139,8 @@ def _validate_unique_ports(spec: core.ServiceSpec, errors: FieldErrors) -> None:
 
 
 def _validate_load_balancer(spec: core.ServiceSpec, errors: FieldErrors) -> None:
-    is_load_balancer, path = spec.type == "LoadBalancer", "spec.LoadBalancerSourceRanges"
+    is_load_balancer = spec.type == "LoadBalancer"
+    path = "spec.LoadBalancerSourceRanges"
     if spec.loadBalancerSourceRanges and not is_load_balancer:
         errors.forbidden(path, ONLY_LOAD_BALANCER)
     for index, text in enumerate(spec.loadBalancerSourceRanges):
@@ -154,7 +156,8 @@ def _validate_load_balancer(spec: core.ServiceSpec, errors: FieldErrors) -> None
 
 
 def _validate_source_annotation(service: core.Service, errors: FieldErrors) -> None:
-    ranges, path = service.metadata.annotations.get(SOURCE_RANGES), f"metadata.annotations[{SOURCE_RANGES}]"
+    ranges = service.metadata.annotations.get(SOURCE_RANGES)
+    path = f"metadata.annotations[{SOURCE_RANGES}]"
     if ranges is None or service.spec.loadBalancerSourceRanges:
         return
     if service.spec.type != "LoadBalancer":
@@ -165,7 +168,8 @@ def _validate_source_annotation(service: core.Service, errors: FieldErrors) -> N
 
 def _validate_policies(service: core.Service, errors: FieldErrors) -> None:
     """Check the traffic policies, the health check node port and the traffic distribution."""
-    spec, path = service.spec, "spec.externalTrafficPolicy"
+    spec = service.spec
+    path = "spec.externalTrafficPolicy"
     if spec.type in NODE_PORTS or (spec.type == "ClusterIP" and spec.externalIPs):
         errors.one_of(path, spec.externalTrafficPolicy, POLICIES)
     elif spec.externalTrafficPolicy:

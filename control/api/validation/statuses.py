@@ -44,7 +44,8 @@ def validate_replicas_status(
     errors: FieldErrors,
 ) -> None:
     """Check the counts of pods of a ReplicaSet or ReplicationController."""
-    subsets, others = ("fullyLabeledReplicas", "readyReplicas", "availableReplicas"), ["observedGeneration"]
+    subsets = ("fullyLabeledReplicas", "readyReplicas", "availableReplicas")
+    others = ["observedGeneration"]
     if isinstance(new, apps.ReplicaSet):
         others.append("terminatingReplicas")
     _validate_counts(new.status, ("replicas", *subsets, *others), errors)

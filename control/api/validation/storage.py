@@ -39,7 +39,8 @@ ORDER = [
 ]
 RECLAIM_POLICIES = enum_of(core.PersistentVolumeSpec, "persistentVolumeReclaimPolicy")
 BINDING_MODES = enum_of(StorageClass, "volumeBindingMode")
-PARAMETERS_MAX, PARAMETERS_BYTES_MAX = 512, 256 << 10
+PARAMETERS_MAX = 512
+PARAMETERS_BYTES_MAX = 256 << 10
 
 
 def validate_volume(volume: core.PersistentVolume, errors: FieldErrors) -> None:
@@ -142,7 +143,8 @@ def validate_storage_class(storage_class: StorageClass, errors: FieldErrors) -> 
 def _validate_topologies(storage_class: StorageClass, errors: FieldErrors) -> None:
     seen: list[dict[str, set[str]]] = []
     for index, term in enumerate(storage_class.allowedTopologies):
-        path, labels = f"allowedTopologies[{index}].matchLabelExpressions", {}
+        path = f"allowedTopologies[{index}].matchLabelExpressions"
+        labels = {}
         for number, requirement in enumerate(term.matchLabelExpressions):
             at = f"{path}[{number}]"
             if not requirement.values:

@@ -209,7 +209,8 @@ def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, errors: 
         if source.HasField(f"{field}SecretRef"):
             ref = getattr(source, f"{field}SecretRef")
             for part, rule in (("name", names.dns_subdomain), ("namespace", names.dns_label)):
-                at, value = f"{path}.{field}SecretRef.{part}", getattr(ref, part)
+                at = f"{path}.{field}SecretRef.{part}"
+                value = getattr(ref, part)
                 if not value:
                     errors.required(at)
                 else:

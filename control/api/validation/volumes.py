@@ -64,7 +64,8 @@ def validate_volumes(
     valid: dict[str, core.VolumeSource] = {}
     created = {f"{pod_name}-{volume.name}" for volume in volumes if volume.volumeSource.HasField("ephemeral")}
     for index, volume in enumerate(volumes):
-        at, before = f"{path}[{index}]", len(errors.causes)
+        at = f"{path}[{index}]"
+        before = len(errors.causes)
         source = volume.volumeSource
         source_name = validate_sources(source, ORDER, at, errors, CHECKS)
         if source_name == "image" and pod_name and not source.image.reference:  # a template may leave it open

@@ -138,7 +138,8 @@ def _path_errors(path: str) -> Iterator[str]:
 def validate_rules(rules: Iterable[RuleWithOperations], path: str, errors: FieldErrors) -> None:
     """Check the rules that select the requests for a webhook or policy."""
     for index, entry in enumerate(rules):
-        at, rule = f"{path}[{index}]", entry.rule
+        at = f"{path}[{index}]"
+        rule = entry.rule
         _validate_wildcard_list(entry.operations, f"{at}.operations", "operations", errors)
         for number, operation in enumerate(entry.operations):
             if operation not in OPERATIONS:
@@ -183,13 +184,15 @@ def validate_conditions(
     conditions: Iterable[MatchCondition], path: str, errors: FieldErrors, scope: "Scope | None" = None
 ) -> None:
     """Check match conditions: unique names, and expressions that compile. ``scope`` is that of a policy."""
-    conditions, seen = [*conditions], set[str]()
+    conditions = [*conditions]
+    seen = set[str]()
     if len(conditions) > CONDITIONS_MAX:
         errors.too_many(path, len(conditions), CONDITIONS_MAX)
     for index, condition in enumerate(conditions):
         from knarr.control.api.cel.declarations import ADMISSION, validate_expression
 
-        at, expression = f"{path}[{index}]", condition.expression.strip()
+        at = f"{path}[{index}]"
+        expression = condition.expression.strip()
         if not expression:
             errors.required(f"{at}.expression")
         else:

@@ -61,7 +61,8 @@ def validate_deployment(deployment: apps.Deployment, errors: FieldErrors) -> Non
 
 
 def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, errors: FieldErrors) -> None:
-    rolling, at = strategy.rollingUpdate, f"{path}.rollingUpdate"
+    rolling = strategy.rollingUpdate
+    at = f"{path}.rollingUpdate"
     if strategy.type == "Recreate":
         if strategy.HasField("rollingUpdate"):
             errors.forbidden(at, "may not be specified when strategy `type` is 'Recreate'")
@@ -77,7 +78,9 @@ def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, errors: Fie
 
 def validate_daemon_set(daemons: apps.DaemonSet, errors: FieldErrors) -> None:
     """Check the selector, the template and the update strategy. It has maxUnavailable or maxSurge, never both."""
-    spec, strategy, path = daemons.spec, daemons.spec.updateStrategy, "spec.updateStrategy"
+    spec = daemons.spec
+    strategy = daemons.spec.updateStrategy
+    path = "spec.updateStrategy"
     selector_errors = FieldErrors()
     validate_selector(spec.selector, "spec.selector", selector_errors)
     errors.causes += selector_errors.causes
@@ -131,7 +134,8 @@ def validate_stateful_set(stateful: apps.StatefulSet, errors: FieldErrors) -> No
 
 
 def _validate_ordered_update(strategy: apps.StatefulSetUpdateStrategy, path: str, errors: FieldErrors) -> None:
-    rolling, at = strategy.rollingUpdate, f"{path}.rollingUpdate"
+    rolling = strategy.rollingUpdate
+    at = f"{path}.rollingUpdate"
     if strategy.type == "OnDelete":
         if strategy.HasField("rollingUpdate"):
             errors.invalid(at, go_json(rolling), "only allowed for updateStrategy 'RollingUpdate'")

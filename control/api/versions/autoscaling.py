@@ -53,7 +53,8 @@ def from_stored(scaler: v2.HorizontalPodAutoscaler) -> v1.HorizontalPodAutoscale
     """Convert to autoscaling/v1."""
     new = v1.HorizontalPodAutoscaler(metadata=scaler.metadata)
     _copy(scaler, new)
-    metrics, current = [*scaler.spec.metrics], [*scaler.status.currentMetrics]
+    metrics = [*scaler.spec.metrics]
+    current = [*scaler.status.currentMetrics]
     if cpu := next((metric for metric in metrics if _is_cpu_utilization(metric.resource, "target")), None):
         metrics.remove(cpu)
         new.spec.targetCPUUtilizationPercentage = cpu.resource.target.averageUtilization

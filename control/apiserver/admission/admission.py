@@ -30,9 +30,14 @@ from knarr.control.apiserver.store.feed import DEFINITIONS, Feed
 from knarr.control.apiserver.store.storage import prefix_of
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Pod, ResourceQuota
 
-NAMESPACES, CLASSES, PRIORITIES = by_name("namespaces"), by_name("storageclasses"), by_name("priorityclasses")
-RANGES, QUOTAS = by_name("limitranges"), by_name("resourcequotas")
-INGRESS_CLASSES, RUNTIMES, NODES = by_name("ingressclasses"), by_name("runtimeclasses"), by_name("nodes")
+NAMESPACES = by_name("namespaces")
+CLASSES = by_name("storageclasses")
+PRIORITIES = by_name("priorityclasses")
+RANGES = by_name("limitranges")
+QUOTAS = by_name("resourcequotas")
+INGRESS_CLASSES = by_name("ingressclasses")
+RUNTIMES = by_name("runtimeclasses")
+NODES = by_name("nodes")
 DEFAULT_CLASSES = {
     "PersistentVolumeClaim": (CLASSES, claims.DEFAULT_CLASS, "storageClassName"),
     "Ingress": (INGRESS_CLASSES, ingress.DEFAULT_CLASS, "ingressClassName"),
@@ -120,7 +125,8 @@ def _priority(request: Request, feed: Feed) -> None:
     """Give a pod the priority of its PriorityClass, or of the default class."""
     if request.kind.native != "Pod" or request.verb != "create" or request.obj is None:
         return
-    cache, name = feed.cache(PRIORITIES), request.obj.spec.priorityClassName
+    cache = feed.cache(PRIORITIES)
+    name = request.obj.spec.priorityClassName
     if name:
         priority_class = cache.get(PRIORITIES.registry_prefix + name)
         if priority_class is None:
@@ -209,7 +215,8 @@ def quota_usage(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
     """The usage of the objects that may count against ``quota``."""
     for kind in feed.kinds.stored():
         if kind.namespaced and quotas.applies_to(quota, kind):
-            cache, prefix = feed.cache(kind), prefix_of(kind, quota.metadata.namespace)
+            cache = feed.cache(kind)
+            prefix = prefix_of(kind, quota.metadata.namespace)
             if kind.native in quotas.MEASURED:
                 yield from cache.tally(quotas.usage_of, prefix).items()
             else:
@@ -292,7 +299,9 @@ def _no_escalation(request: Request, feed: Feed) -> None:
     Writing a role requires all its rules or the verb "escalate". An ``aggregationRule`` can select any rule, so it
     requires all permissions. Writing a binding requires the verb "bind", or the rules of its role, which must exist.
     """
-    new, old, user = request.obj, request.old, request.user
+    new = request.obj
+    old = request.old
+    user = request.user
     if request.kind not in rbac.KINDS or new is None or MASTERS in user.groups or _grants_the_same(new, old):
         return
     held = list(rbac.rules_for(user, request.namespace, feed))

@@ -81,7 +81,8 @@ def _namespace_labels(request: Request, feed: Feed) -> Mapping[str, str] | None:
 
 async def review_of(request: Request, kind: Kind, line: WebhookClient) -> dict[str, JSON]:
     """The review of a request, with the objects in the version of ``kind``. Raises InternalError."""
-    request_kind, namespace = _requested_kind(request), request.namespace
+    request_kind = _requested_kind(request)
+    namespace = request.namespace
     if request_kind is NAMESPACES and not (request.old is None and request.obj and request.obj.metadata.generateName):
         namespace = request.name  # unless the name is generated
     if request.subresource in BODY_SUBRESOURCES:
@@ -113,7 +114,8 @@ async def review_of(request: Request, kind: Kind, line: WebhookClient) -> dict[s
 
 def _type_of(request: Request, kind: Kind) -> dict[str, str]:
     """The group, version and kind of the object in a review."""
-    api_version, name = kind.api_version, request.body["kind"] if request.body else kind.kind
+    api_version = kind.api_version
+    name = request.body["kind"] if request.body else kind.kind
     if request.subresource in BODY_SUBRESOURCES:
         api_version, name = type_name(type(request.obj)) or (api_version, name)
     group, _, version = api_version.rpartition("/")

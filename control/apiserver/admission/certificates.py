@@ -52,7 +52,8 @@ def _record_user(obj: CertificateSigningRequest, user: User) -> None:
     info = user.info()
     for name in ("username", "uid", "groups", "extra"):
         obj.spec.ClearField(name)
-    obj.spec.username, obj.spec.uid = info.username, info.uid
+    obj.spec.username = info.username
+    obj.spec.uid = info.uid
     obj.spec.groups.extend(info.groups)
     for name, values in info.extra.items():
         obj.spec.extra[name].items.extend(values.items)

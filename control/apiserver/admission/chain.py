@@ -58,7 +58,9 @@ class AdmissionChain:
     """The enabled admission plugins of a server. ``assign_account`` is the plugin ServiceAccount."""
 
     def __init__(self, feed: Feed, enabled: Collection[str], assign_account: Callable[[Pod], Awaitable[Basis]]) -> None:
-        self._feed, self.enabled, self._assign_account = feed, enabled, assign_account
+        self._feed = feed
+        self.enabled = enabled
+        self._assign_account = assign_account
         self.webhooks = Webhooks(feed, enabled)
         self.disabled_gates: frozenset[str] = frozenset()
         """The feature gates whose fields are dropped. A cluster keeps and reports these fields instead."""

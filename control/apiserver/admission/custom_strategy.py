@@ -40,6 +40,7 @@ def prepare_status_update(kind: Kind, new: CustomObject, old: CustomObject) -> N
 
 
 def _copy_status(obj: CustomObject, source: CustomObject) -> None:
-    content, status = content_of(obj), content_of(source).get(STATUS)
+    content = content_of(obj)
+    status = content_of(source).get(STATUS)
     content.pop(STATUS, None)
     set_content(obj, content if status is None else {**content, STATUS: status})

@@ -65,7 +65,8 @@ class Expressions:
     def _variable(self, name: str) -> Any:
         """The value of one of a policy's ``variables``. It is computed when an expression first uses it."""
         if name not in self._values:
-            text, self._values[name] = self._texts[name], ExpressionError("it refers to itself")
+            text = self._texts[name]
+            self._values[name] = ExpressionError("it refers to itself")
             try:
                 self._values[name] = evaluate(text, self._scope, self._budget)
             except CostLimitExceeded as err:
@@ -97,7 +98,8 @@ async def run(
             raise _DecisionNeeded(question, verb)
         return decisions[question, verb]
 
-    review, kind = inputs["request"], request.kind
+    review = inputs["request"]
+    kind = request.kind
     request_resource = ResourceCheck(
         authorize, None, "", kind.group, kind.plural, request.subresource, request.namespace, request.name
     )

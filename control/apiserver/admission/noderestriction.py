@@ -24,7 +24,9 @@ from knarr.control.apiserver.store.storage import key_of
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.core_v1_pb2 import Pod
 
-NODES, CLAIMS, DRIVERS = by_name("nodes"), by_name("persistentvolumeclaims"), by_name("csidrivers")
+NODES = by_name("nodes")
+CLAIMS = by_name("persistentvolumeclaims")
+DRIVERS = by_name("csidrivers")
 
 OWN_LABELS = frozenset(
     {
@@ -42,7 +44,8 @@ RESIZE_STATUS = ("capacity", "conditions", "allocatedResources", "allocatedResou
 
 def restrict_node(request: Request, feed: Feed) -> None:
     """If the user is a node, reject writes that it is not allowed to make. Raises Forbidden."""
-    node, check = request.user.node, CHECKS.get(request.kind.native)
+    node = request.user.node
+    check = CHECKS.get(request.kind.native)
     if node and check and (reason := next(check(node, request, feed), "")):
         raise forbidden(request.kind, request.name, f'node "{node}" {reason}')
 

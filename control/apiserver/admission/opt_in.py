@@ -78,7 +78,8 @@ def _pull_policies(request: Request) -> list[tuple[str, object, str]]:
     """The path, message and field name of each pull policy, if the request gives a pod a new image."""
     if not _writes(request, "Pod") or (request.old is not None and _images(request.obj) <= _images(request.old)):
         return []
-    spec, policies = request.obj.spec, list[tuple[str, object, str]]()
+    spec = request.obj.spec
+    policies = list[tuple[str, object, str]]()
     for field in CONTAINER_LISTS:
         for index, container in enumerate(getattr(spec, field)):
             policies.append((f"spec.{field}[{index}]", container, "imagePullPolicy"))
@@ -138,7 +139,8 @@ def add_node_selector(request: Request, feed: Feed) -> None:
     """Add the node selector in the namespace's annotation to a new pod. Refuse a pod that contradicts it."""
     if request.verb != "create" or not _writes(request, "Pod"):
         return
-    text, selector = _namespace_of(request, feed).metadata.annotations.get(NODE_SELECTOR), request.obj.spec.nodeSelector
+    text = _namespace_of(request, feed).metadata.annotations.get(NODE_SELECTOR)
+    selector = request.obj.spec.nodeSelector
     for term in text.split(",") if text else ():
         if term.count("=") != 1:
             raise InternalError(f"invalid selector: [{term.replace('=', ' ')}]")

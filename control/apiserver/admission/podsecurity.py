@@ -32,7 +32,8 @@ def check_security(request: Request, feed: Feed) -> None:
         return
     namespace = feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", request.namespace))
     labels: Any = namespace.metadata.labels if namespace is not None else {}
-    enforced, warned = standard_of(labels, "enforce"), standard_of(labels, "warn")
+    enforced = standard_of(labels, "enforce")
+    warned = standard_of(labels, "warn")
     if enforced.level == warned.level == "privileged" or (pod := _pod_of(request.obj, request.kind.native)) is None:
         return
     if request.old is not None and _checked_fields(_pod_of(request.old, request.kind.native)) == _checked_fields(pod):

@@ -47,7 +47,8 @@ T = TypeVar("T")
 VALIDATING = by_name("validatingadmissionpolicies"), by_name("validatingadmissionpolicybindings")
 MUTATING = by_name("mutatingadmissionpolicies"), by_name("mutatingadmissionpolicybindings")
 CODES = {"Invalid": 422, "Forbidden": 403, "Unauthorized": 401, "RequestEntityTooLarge": 413}
-FAILURES, ANNOTATION_MAX = "validation.policy.admission.k8s.io/validation_failure", 10 * 1024
+FAILURES = "validation.policy.admission.k8s.io/validation_failure"
+ANNOTATION_MAX = 10 * 1024
 
 
 @dataclass(frozen=True)
@@ -93,7 +94,8 @@ async def validate(request: Request, feed: Feed, line: WebhookClient) -> None:
 
 def _verdict(bound: BoundPolicy, expressions: "Expressions") -> Verdict:
     """Raises Failed if a match condition fails to evaluate."""
-    spec, verdict = bound.policy.spec, Verdict()
+    spec = bound.policy.spec
+    verdict = Verdict()
     if not expressions.match(spec.matchConditions):
         return verdict
     unevaluated = [] if spec.failurePolicy == "Ignore" else verdict.failures
@@ -119,11 +121,9 @@ def _verdict(bound: BoundPolicy, expressions: "Expressions") -> Verdict:
 
 def _enforce(bound: BoundPolicy, request: Request, verdict: Verdict) -> None:
     """Audit, warn or deny, according to the binding's actions. Raises ApiError."""
-    policy, binding, actions = (
-        bound.policy.metadata.name,
-        bound.binding.metadata.name,
-        bound.binding.spec.validationActions,
-    )
+    policy = bound.policy.metadata.name
+    binding = bound.binding.metadata.name
+    actions = bound.binding.spec.validationActions
     names = f"ValidatingAdmissionPolicy '{policy}' with binding '{binding}'"
     for key, value in verdict.annotations.items():
         audit.annotate(f"{policy}/{key}", value)
@@ -137,7 +137,8 @@ def _enforce(bound: BoundPolicy, request: Request, verdict: Verdict) -> None:
         if "Deny" in actions:
             denial = f"{names} denied request: {message}"  # kubectl prints only the causes of an Invalid status
             error = errors.forbidden(request.kind, request.name, denial, [errors.Cause("", denial)])
-            error.code, error.reason = CODES.get(reason, 422), reason or "Invalid"
+            error.code = CODES.get(reason, 422)
+            error.reason = reason or "Invalid"
             raise error
 
 
@@ -149,9 +150,11 @@ async def mutate(
     ``results`` collects the object after each binding. In the second pass (``is_reinvocation``), a policy runs only if
     it requests reinvocation and the object has changed since it ran.
     """
-    changed, earlier = False, {**results}
+    changed = False
+    earlier = {**results}
     for bound in _matching_policies(MUTATING, request, feed):
-        spec, binding = bound.policy.spec, bound.binding.metadata.name
+        spec = bound.policy.spec
+        binding = bound.binding.metadata.name
         if is_reinvocation and (
             spec.reinvocationPolicy != "IfNeeded" or earlier.get(binding, request.obj) == request.obj
         ):
@@ -228,7 +231,8 @@ def _params(
     feed: Feed,
 ) -> list[Any]:
     """The objects with the parameters of a policy; ``[None]`` if it has no parameters. Raises ApiError."""
-    param_kind, reference = policy.spec.paramKind, binding.spec.paramRef
+    param_kind = policy.spec.paramKind
+    reference = binding.spec.paramRef
     if not param_kind.kind or not binding.spec.HasField("paramRef"):
         return [None]
     try:

@@ -30,7 +30,8 @@ def check_node_capacity(request: Request, feed: Feed) -> None:
     if (system := node.metadata.labels.get("kubernetes.io/os", "linux")) != "linux":
         reason = f'pod resize is only supported on linux nodes, node "{node.metadata.name}" is "{system}"'
         raise forbidden(request.kind, request.name, reason, [Cause("UnsupportedPlatform", "")])
-    requested, allocatable = pod_requests(Pod(spec=request.obj.spec)), amounts(node.status.allocatable)
+    requested = pod_requests(Pod(spec=request.obj.spec))
+    allocatable = amounts(node.status.allocatable)
     shortages = [
         f"{name}, requested: {requested[name]}, allocatable: {allocatable.get(name, 0)}"
         for name in ("cpu", "memory")
@@ -45,7 +46,9 @@ def check_node_features(request: Request, feed: Feed) -> None:
     """Refuse a resize that needs a feature which is not in the node's ``status.declaredFeatures``."""
     if not _resizes_bound_pod(request):
         return
-    old, new, needed = request.old.spec, request.obj.spec, []
+    old = request.old.spec
+    new = request.obj.spec
+    needed = []
     if old.resources != new.resources:
         needed.append("InPlacePodLevelResourcesVerticalScaling")
     pairs = zip(old.initContainers, new.initContainers, strict=False)

@@ -214,7 +214,8 @@ def prepare_approval_update(kind: Kind, new: CertificateSigningRequest, old: Cer
 
 def prepare_ephemeral_update(new: core.Pod, old: core.Pod) -> None:
     """Keep everything but ``spec.ephemeralContainers``."""
-    added, version = [*new.spec.ephemeralContainers], new.metadata.resourceVersion
+    added = [*new.spec.ephemeralContainers]
+    version = new.metadata.resourceVersion
     new.CopyFrom(old)
     del new.spec.ephemeralContainers[:]
     new.spec.ephemeralContainers.extend(added)
@@ -271,7 +272,8 @@ def create_pod(pod: core.Pod) -> None:
     """Complete a new pod."""
     pod.status.phase, pod.status.qosClass = "Pending", qos_class(pod)
     if pod.spec.schedulingGates:
-        message, created = "Scheduling is blocked due to non-empty scheduling gates", pod.metadata.creationTimestamp
+        message = "Scheduling is blocked due to non-empty scheduling gates"
+        created = pod.metadata.creationTimestamp
         pod.status.conditions.add(
             type="PodScheduled", status="False", reason="SchedulingGated", message=message, lastTransitionTime=created
         )

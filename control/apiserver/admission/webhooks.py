@@ -34,7 +34,8 @@ from knarr.control.apiserver.store.webhook_client import WebhookClient
 from knarr.protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook
 from knarr.protos.k8s.meta_v1_pb2 import Status
 
-MUTATING, VALIDATING = by_name("mutatingwebhookconfigurations"), by_name("validatingwebhookconfigurations")
+MUTATING = by_name("mutatingwebhookconfigurations")
+VALIDATING = by_name("validatingwebhookconfigurations")
 STREAM_OPTIONS = {
     "exec": ("PodExecOptions", ("stdin", "stdout", "stderr", "tty", "container", "command")),
     "attach": ("PodAttachOptions", ("stdin", "stdout", "stderr", "tty", "container")),
@@ -57,7 +58,8 @@ class Webhooks:
 
     def __init__(self, feed: Feed, enabled: Collection[str]) -> None:
         """``enabled`` names the server's admission plugins."""
-        self._feed, self._enabled = feed, enabled
+        self._feed = feed
+        self._enabled = enabled
         self._line = WebhookClient(feed)
 
     async def aclose(self) -> None:

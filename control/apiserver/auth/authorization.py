@@ -83,7 +83,9 @@ def resolve_impersonation(user: User, headers: Iterable[tuple[str, str]], feed: 
     for header, value in headers:
         if header.lower().startswith(IMPERSONATE):
             requested.setdefault(header.lower().removeprefix(IMPERSONATE), []).append(value)
-    name, uid, groups = requested.get("user", [""])[0], requested.get("uid", [""])[0], requested.get("group", [])
+    name = requested.get("user", [""])[0]
+    uid = requested.get("uid", [""])[0]
+    groups = requested.get("group", [])
     extra = {
         unquote(key.removeprefix("extra-")): values for key, values in requested.items() if key.startswith("extra-")
     }

@@ -186,7 +186,8 @@ def reconcile_role(stored: rbac.ClusterRole) -> rbac.ClusterRole:
     """Return a stored built-in role with all built-in rules, and those that an administrator has added."""
     role: rbac.ClusterRole = meta.copy_of(stored)
     role.metadata.resourceVersion = ""  # another server may be doing the same concurrently
-    name, annotations = role.metadata.name, role.metadata.annotations
+    name = role.metadata.name
+    annotations = role.metadata.annotations
     if annotations.get(AUTOUPDATE) == "false":
         return role
     if AUTOUPDATE not in annotations and name in LEVELS:

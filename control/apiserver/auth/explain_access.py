@@ -39,7 +39,8 @@ def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) ->
         response.reasons.append(because(f"These roles allow it: {join_names([name for _, name in missing])}."))
     for flag, name in missing[:1] or [("clusterrole", "ROLE")]:
         if not missing:
-            verb, resource = request.verb, request.resource
+            verb = request.verb
+            resource = request.resource
             command = f"ctl create clusterrole ROLE --verb={verb} --resource={resource}"
             response.next.add(command=command, purpose="create a role, since none allows this")
         response.next.add(

@@ -32,7 +32,8 @@ class Issuer(jwt.Signer):
         der = public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
         method = "RS256" if isinstance(key, rsa.RSAPrivateKey) else CURVES[key.curve.name][0]
         super().__init__(method, public, key, _base64url(hashlib.sha256(der).digest()))
-        self.url, self.audiences = url, audiences or (url,)
+        self.url = url
+        self.audiences = audiences or (url,)
 
     def keys(self) -> dict[str, Any]:
         """The JSON Web Key Set with the public key."""

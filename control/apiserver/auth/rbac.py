@@ -16,8 +16,10 @@ from knarr.control.apiserver.store.feed import Feed
 from knarr.control.apiserver.store.storage import key_of, prefix_of
 from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
-ROLES, CLUSTER_ROLES = by_name("roles"), by_name("clusterroles")
-BINDINGS, CLUSTER_BINDINGS = by_name("rolebindings"), by_name("clusterrolebindings")
+ROLES = by_name("roles")
+CLUSTER_ROLES = by_name("clusterroles")
+BINDINGS = by_name("rolebindings")
+CLUSTER_BINDINGS = by_name("clusterrolebindings")
 KINDS = (ROLES, CLUSTER_ROLES, BINDINGS, CLUSTER_BINDINGS)
 Binding = rbac.RoleBinding | rbac.ClusterRoleBinding
 ACCOUNT = "system:serviceaccount:{0.namespace}:{0.name}"

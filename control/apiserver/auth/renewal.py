@@ -20,7 +20,8 @@ from knarr.control.apiserver.identity import User, user_of_der
 from knarr.control.apiserver.store.feed import Feed
 from knarr.control.apiserver.store.storage import key_of
 
-NODES, LEASES = by_name("nodes"), by_name("leases")
+NODES = by_name("nodes")
+LEASES = by_name("leases")
 SILENT_S = 25.0
 """How long the node must have been silent. Kubelets renew their lease every 10 s."""
 

@@ -27,7 +27,8 @@ def check_caller(feed: Feed) -> None:
 
     The list does not apply to ``system:masters``, so that it cannot lock the administrator out.
     """
-    user, config_map = _caller.get(), feed.cache(CONFIG_MAPS).get(LIST)
+    user = _caller.get()
+    config_map = feed.cache(CONFIG_MAPS).get(LIST)
     if user is None or config_map is None or user.valid_from_s is None or MASTERS in user.groups:
         return
     try:

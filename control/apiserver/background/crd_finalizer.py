@@ -23,10 +23,13 @@ RESYNC_S = 5.0
 
 async def run_definition_lifecycle(registry: Registry) -> None:
     """Delete the objects of definitions marked for deletion, then the definitions. Runs until canceled."""
-    feed, cache = registry.feed, registry.feed.cache(DEFINITIONS)
+    feed = registry.feed
+    cache = registry.feed.cache(DEFINITIONS)
     await feed.ready.wait()
     while True:
-        seen, changes, is_deleting = feed.revision, cache.changes, False
+        seen = feed.revision
+        changes = cache.changes
+        is_deleting = False
         for item in list(cache.items(DEFINITIONS.registry_prefix)):
             try:
                 if meta.is_deleting(item.obj):

@@ -38,9 +38,11 @@ are stale. On a slow host, one response can take seconds."""
 WRITE_TRIES = 5
 LEAVE_S = 2.0
 """How long a stopping server tries to remove itself, in seconds."""
-ENDPOINTS, SLICES = by_name("endpoints"), by_name("endpointslices")
+ENDPOINTS = by_name("endpoints")
+SLICES = by_name("endpointslices")
 NAME, NAMESPACE = "kubernetes", "default"
-SERVICE_NAME, SKIP_MIRROR = "kubernetes.io/service-name", "endpointslice.kubernetes.io/skip-mirror"
+SERVICE_NAME = "kubernetes.io/service-name"
+SKIP_MIRROR = "endpointslice.kubernetes.io/skip-mirror"
 
 Address = tuple[str, int]
 """IP address and port of the HTTP API of a server."""
@@ -70,8 +72,11 @@ class EndpointReconciler:
     """Registers this apiserver in the endpoints. ``address`` is None if pods cannot reach it."""
 
     def __init__(self, etcd: Client, registry: Registry, address: Address | None) -> None:
-        self._etcd, self._registry, self._address = etcd, registry, address
-        self._lease, self._is_leaving = 0, False
+        self._etcd = etcd
+        self._registry = registry
+        self._address = address
+        self._lease = 0
+        self._is_leaving = False
         self._last_response_at = time.monotonic()
         """When the store last responded."""
 

@@ -13,7 +13,8 @@ log = logging.getLogger(__name__)
 
 async def run_flow_status(registry: Registry, fairness: Fairness) -> None:
     """Keep the conditions up to date until canceled."""
-    schemas, levels = registry.feed.cache(SCHEMAS), registry.feed.cache(LEVELS)
+    schemas = registry.feed.cache(SCHEMAS)
+    levels = registry.feed.cache(LEVELS)
     while True:
         await fairness.changed.wait()
         fairness.changed.clear()
@@ -24,7 +25,8 @@ async def run_flow_status(registry: Registry, fairness: Fairness) -> None:
 
 async def complete_schema(server: Registry, schema: FlowSchema) -> Basis:
     """Set the condition of a new object, which saves a second write."""
-    level, exists = schema.spec.priorityLevelConfiguration.name, True
+    level = schema.spec.priorityLevelConfiguration.name
+    exists = True
     if not level:  # the validation refuses it
         return NOTHING
     try:

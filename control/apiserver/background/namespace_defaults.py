@@ -41,7 +41,8 @@ async def run_namespace_defaults(registry: Registry, read_ca: Callable[[], str])
     while True:
         seen = feed.revision
         if (newest := read_ca()) != ca:
-            ca, cursors = newest, []
+            ca = newest
+            cursors = []
         try:
             waiting.update(_namespace_of(change) for cursor in cursors for change in cursor.take())
         except errors.ApiError:  # the caches no longer have all changes
@@ -70,7 +71,8 @@ async def _ensure_defaults(registry: Registry, namespace: str, ca: str) -> bool:
     if published is not None and covers(published.data.get(CA_KEY, ""), ca):
         ca = published.data[CA_KEY]  # each control plane extends the CA on its own: do not undo another's write
     for desired in _default_objects(namespace, ca):
-        kind, name = by_message(desired), desired.metadata.name
+        kind = by_message(desired)
+        name = desired.metadata.name
         current = registry.feed.cache(kind).get(key_of(kind, namespace, name))
         try:
             if current is None:

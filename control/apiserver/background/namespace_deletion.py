@@ -27,9 +27,11 @@ RESYNC_S = 5.0
 CONCURRENCY = 10
 """How many namespaces are processed concurrently, as in Kubernetes."""
 
-DISCOVERED, PARSED = "All resources successfully discovered", "All legacy kube types successfully parsed"
+DISCOVERED = "All resources successfully discovered"
+PARSED = "All legacy kube types successfully parsed"
 DELETED = "All content successfully deleted, may be waiting on finalization"
-FINALIZERS, FINISHED = "Some content in the namespace has finalizers", "All content-preserving finalizers finished"
+FINALIZERS = "Some content in the namespace has finalizers"
+FINISHED = "All content-preserving finalizers finished"
 
 
 @dataclass
@@ -76,7 +78,8 @@ class RemainingContent:
 
 async def run_namespace_lifecycle(registry: Registry) -> None:
     """Empty and remove terminating namespaces until canceled. A slow namespace does not block the others."""
-    cache, semaphore = registry.feed.cache(NAMESPACES), asyncio.Semaphore(CONCURRENCY)
+    cache = registry.feed.cache(NAMESPACES)
+    semaphore = asyncio.Semaphore(CONCURRENCY)
     active: set[str] = set()
 
     async def follow(key: str, uid: str) -> None:
@@ -103,7 +106,8 @@ def _terminating(namespace: Namespace) -> Iterator[tuple[tuple[str, str], int]]:
 
 
 async def _empty(registry: Registry, namespace: Namespace) -> None:
-    name, remaining = namespace.metadata.name, RemainingContent()
+    name = namespace.metadata.name
+    remaining = RemainingContent()
     try:
         kinds = [kind for kind in registry.feed.kinds.stored() if kind.namespaced]
         for kind in sorted(kinds, key=lambda kind: kind.native != "Pod"):

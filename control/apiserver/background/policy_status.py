@@ -50,7 +50,8 @@ async def _update(registry: Registry, policy: ValidatingAdmissionPolicy) -> None
 
 async def complete_policy(server: Registry, policy: ValidatingAdmissionPolicy) -> Basis:
     """Set the status. For a new policy, that saves a second write."""
-    spec, table = policy.spec, server.feed.kinds
+    spec = policy.spec
+    table = server.feed.kinds
     rules = [resource_rule.ruleWithOperations.rule for resource_rule in spec.matchConstraints.resourceRules]
     kinds = [
         kind

@@ -22,7 +22,8 @@ async def run_quota_counting(registry: Registry) -> None:
     feed = registry.feed
     await feed.ready.wait()
     while True:
-        seen, all_quotas = feed.revision, [item.obj for item in feed.cache(QUOTAS).items(QUOTAS.registry_prefix)]
+        seen = feed.revision
+        all_quotas = [item.obj for item in feed.cache(QUOTAS).items(QUOTAS.registry_prefix)]
         for quota in all_quotas:
             await _count(registry, quota)
             await asyncio.sleep(0)

@@ -30,7 +30,8 @@ def _digest(rule: PolicyRule) -> str:
 def aggregate(role: ClusterRole, roles: Iterable[ClusterRole]) -> ClusterRole:
     """A copy of ``role`` with the rules of the ``roles`` that it selects. Pure."""
     result: ClusterRole = meta.copy_of(role)
-    name, annotations = role.metadata.name, result.metadata.annotations
+    name = role.metadata.name
+    annotations = result.metadata.annotations
     own: dict[str, PolicyRule] = {}
     if name in LEVELS:
         previous = annotations.pop(AGGREGATED, "").split()

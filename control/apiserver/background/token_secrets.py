@@ -17,8 +17,11 @@ from knarr.protos.k8s.core_v1_pb2 import Secret
 log = logging.getLogger(__name__)
 
 TYPE = "kubernetes.io/service-account-token"
-ACCOUNT_NAME, ACCOUNT_UID = "kubernetes.io/service-account.name", "kubernetes.io/service-account.uid"
-RESYNC_S, RETRY_S, PAUSE_S = 300.0, 5.0, 0.2
+ACCOUNT_NAME = "kubernetes.io/service-account.name"
+ACCOUNT_UID = "kubernetes.io/service-account.uid"
+RESYNC_S = 300.0
+RETRY_S = 5.0
+PAUSE_S = 0.2
 
 
 async def run_token_secrets(registry: Registry, read_ca: Callable[[], str]) -> None:
@@ -47,8 +50,10 @@ async def run_token_secrets(registry: Registry, read_ca: Callable[[], str]) -> N
 async def _reconcile(registry: Registry, secret: Secret, ca: str) -> None:
     if meta.is_deleting(secret):
         return
-    namespace, annotations = secret.metadata.namespace, secret.metadata.annotations
-    name, uid = annotations.get(ACCOUNT_NAME, ""), annotations.get(ACCOUNT_UID, "")
+    namespace = secret.metadata.namespace
+    annotations = secret.metadata.annotations
+    name = annotations.get(ACCOUNT_NAME, "")
+    uid = annotations.get(ACCOUNT_UID, "")
     # One watch feeds all caches in order, so an account that is older than the Secret is in its cache.
     account = registry.feed.cache(ACCOUNTS).get(key_of(ACCOUNTS, namespace, name))
     if account is None or uid not in ("", account.metadata.uid):

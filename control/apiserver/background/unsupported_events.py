@@ -57,7 +57,8 @@ def _without_inherited(findings: Sequence[Finding], controller: ApiObject | None
 
 
 def _create_event(obj: ApiObject, findings: Sequence[Finding]) -> Event:
-    message, now = "; ".join(map(str, findings))[:MESSAGE_MAX], time.time()
+    message = "; ".join(map(str, findings))[:MESSAGE_MAX]
+    now = time.time()
     event = new_event(reference_to(obj), "Warning", REASON, message, now, "apiserver")
     event.metadata.name = f"{obj.metadata.name[:NAME_PREFIX_MAX].rstrip('.-').lower()}.{int(now * 1e9):x}"
     return event

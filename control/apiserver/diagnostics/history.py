@@ -24,7 +24,8 @@ CanRead = Callable[[Kind, str], bool]
 
 async def moment(registry: Registry, request: pb.MomentRequest) -> pb.Moment:
     """The store's revision at a point in time. Raises Expired if it has been compacted, or BadRequest."""
-    journal, oldest = registry.journal, await registry.oldest_revision()
+    journal = registry.journal
+    oldest = await registry.oldest_revision()
     first = journal.time_of(oldest) or journal.oldest
     now = await registry.revision()
     if request.resource_version:
@@ -70,7 +71,8 @@ def _expired_message(oldest: int, first: Mark | None, retention_s: float) -> str
 
 async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) -> pb.HistoryResponse:
     """The versions of an object, newest first. Raises NotFound if the store has none."""
-    ref, stored = request.object, stored_kind(kind)
+    ref = request.object
+    stored = stored_kind(kind)
     past, oldest = await registry.past(stored, ref.namespace, ref.name)
     if not past:
         first = registry.journal.time_of(oldest)
@@ -103,7 +105,8 @@ async def _add_changes(version: pb.Version, before: Past | None, now: Past, is_f
     """Add the verb and what changed."""
     old, new = (entry.stored.obj if entry and entry.stored else None for entry in (before, now))
     if is_first and new is not None and before is None and now.revision != _create_revision(now):
-        version.verb, version.changes[:] = version.verb or "update", ["the oldest available version"]
+        version.verb = version.verb or "update"
+        version.changes[:] = ["the oldest available version"]
         return
     if not version.verb:
         if new is None:
@@ -155,17 +158,13 @@ def _parse_key(kinds_by_prefix: dict[str, Kind], key: str) -> tuple[Kind, str, s
 def _version(kind: Kind, namespace: str, name: str, revision: int, entry: Entry | None) -> pb.Version:
     version = pb.Version(resource_version=str(revision), object=reference(kind, namespace, name))
     if entry is not None:
-        version.time, version.verb, version.user, version.program = (
-            _format_time(entry.time_s),
-            entry.verb,
-            entry.user,
-            entry.program,
-        )
-        version.trace_id, version.request_seconds, version.commit_seconds = (
-            entry.trace_id,
-            entry.request_s,
-            entry.commit_s,
-        )
+        version.time = _format_time(entry.time_s)
+        version.verb = entry.verb
+        version.user = entry.user
+        version.program = entry.program
+        version.trace_id = entry.trace_id
+        version.request_seconds = entry.request_s
+        version.commit_seconds = entry.commit_s
     return version
 
 

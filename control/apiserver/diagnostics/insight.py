@@ -79,7 +79,8 @@ async def _problems(registry: Registry, user: User, ref: pb.ObjectRef, passive: 
     from knarr.control.insight.overview import overview
 
     kind = _kind(registry, ref) if ref.kind else PODS
-    namespace, plural = ref.namespace if kind.namespaced else "", kind.resource if ref.kind else ""
+    namespace = ref.namespace if kind.namespaced else ""
+    plural = kind.resource if ref.kind else ""
     authorize(user, Attributes.of("list", kind, namespace), registry.feed)
     if stored_kind(kind) not in registry.feed.kinds.stored():
         raise errors.BadRequest(f"{kind.resource} are not stored, so they have no problems to list")
@@ -104,7 +105,9 @@ async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> "Clu
 def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyResponse:
     from knarr.control.apiserver.auth.explain_access import why_access
 
-    feed, ref, caller = registry.feed, request.object, user.asker or user
+    feed = registry.feed
+    ref = request.object
+    caller = user.asker or user
     if request.user:
         authorize(user, Attributes("create", "subjectaccessreviews", "authorization.k8s.io", "", ""), feed)
         user = User(request.user, (*request.groups, AUTHENTICATED))
@@ -130,7 +133,8 @@ async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.
     """The spans of all services for a pod, or for the newest pod of a workload."""
     from knarr.control.apiserver.diagnostics.trace import pod_of, trace_pod
 
-    kind, ref = _require_readable(registry, user, request.object), request.object
+    kind = _require_readable(registry, user, request.object)
+    ref = request.object
     if kind.native != "Pod":
         ref = pod_of(registry, user, await registry.get(kind, ref.namespace, ref.name))
         _require_readable(registry, user, ref)

@@ -36,7 +36,9 @@ async def explain_with_node_data(
 
     With ``passive``, the nodes do not connect to applications.
     """
-    results, denied, cluster = dict[NodeQuery, Any](), set[str](), current_snapshot(registry, None)
+    results = dict[NodeQuery, Any]()
+    denied = set[str]()
+    cluster = current_snapshot(registry, None)
 
     def run_explanation() -> tuple[T, list[NodeQuery]]:
         cluster = current_snapshot(registry, user)  # a new one: an interrupted explanation leaves the old one half read

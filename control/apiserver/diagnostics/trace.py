@@ -22,7 +22,8 @@ from knarr.control.insight.workloads import pods_of
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Pod, Service
 from knarr.protos.knarr import insight_pb2 as pb
 
-ENDPOINTS, NODES = by_name("endpoints"), by_name("nodes")
+ENDPOINTS = by_name("endpoints")
+NODES = by_name("nodes")
 PULLED = re.compile(r'Successfully pulled image "([^"]+)".* Image size: (\d+) bytes')
 CAUSE_S = 60.0
 """An owner's write counts as the cause of a pod only if it is at most this many seconds older."""

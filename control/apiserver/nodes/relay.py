@@ -19,7 +19,8 @@ from knarr.protos.knarr import stream_pb2 as stream
 from knarr.protos.knarr.insight_pb2 import Span
 from knarr.rpc.tls import TLS, Reloading
 
-PODS, NODES = by_name("pods"), by_name("nodes")
+PODS = by_name("pods")
+NODES = by_name("nodes")
 SPANS_S = 0.5
 """Timeout for fetching a kubelet's recent calls, in seconds."""
 SHUTTING_DOWN = "the API server that relayed this stream is stopping: run the command again to use another one"
@@ -31,7 +32,8 @@ class NodeRelay:
     """Persistent connections to kubelets, one per address. ``aclose`` closes them."""
 
     def __init__(self, registry: Registry, tls: TLS | None) -> None:
-        self._registry, self._tls = registry, tls
+        self._registry = registry
+        self._tls = tls
         self._kubelets: dict[tuple[str, bool], Kubelet] = {}
         self._context: Reloading[ssl.SSLContext] | None = None
         self._is_closed = False

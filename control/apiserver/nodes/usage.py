@@ -38,7 +38,9 @@ class UsageCollector:
         kubelet_of: Callable[[Node], Kubelet],
     ) -> None:
         """``pod_of`` takes a namespace and a name."""
-        self._nodes, self._pod_of, self._kubelet_of = nodes, pod_of, kubelet_of
+        self._nodes = nodes
+        self._pod_of = pod_of
+        self._kubelet_of = kubelet_of
         self._responses: dict[str, pb.StatsResponse] = {}
         self._fetched_at = -INTERVAL_S
         self._fetch_lock = asyncio.Lock()

@@ -29,10 +29,14 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview
 
 SECRETS = by_name("secrets")
-ACCOUNTS, PODS, NODES = by_name("serviceaccounts"), by_name("pods"), by_name("nodes")
+ACCOUNTS = by_name("serviceaccounts")
+PODS = by_name("pods")
+NODES = by_name("nodes")
 EXTRA = "authentication.kubernetes.io/"
 """Prefix of the keys in a user's ``extra`` attributes."""
-LIFETIME_S, LIFETIME_S_MIN, LIFETIME_S_MAX = 3600, 600, 1 << 32
+LIFETIME_S = 3600
+LIFETIME_S_MIN = 600
+LIFETIME_S_MAX = 1 << 32
 EXTENDED_LIFETIME_S = 365 * 86400
 """The real lifetime of a pod's default token, for programs that read it only once."""
 
@@ -64,7 +68,8 @@ async def create_token(
             bound["node"] = _reference(node)
     if user.node:
         _check_node(registry, user, account, pod, request)
-    now, lifetime_s = int(time.time()), spec.expirationSeconds
+    now = int(time.time())
+    lifetime_s = spec.expirationSeconds
     if (
         pod is not None
         and lifetime_s == service_account.TOKEN_LIFETIME_S

@@ -32,7 +32,9 @@ from knarr.control.apiserver.store.storage import key_of
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
-SERVICES, PODS, ACCOUNTS = by_name("services"), by_name("pods"), by_name("serviceaccounts")
+SERVICES = by_name("services")
+PODS = by_name("pods")
+ACCOUNTS = by_name("serviceaccounts")
 IP_ADDRESSES = by_name("ipaddresses")
 
 
@@ -56,7 +58,8 @@ async def complete_pod(server: Server, pod: core.Pod) -> Basis:
     if server.signer is None or is_mirror(pod):
         return NOTHING
     namespace, name = pod.metadata.namespace, pod.spec.serviceAccountName or service_account.DEFAULT
-    basis, key = NOTHING, key_of(ACCOUNTS, namespace, name)
+    basis = NOTHING
+    key = key_of(ACCOUNTS, namespace, name)
     if (cached := server.feed.cache(ACCOUNTS).stored(key)) is not None:
         account, basis = cached.obj, Basis(unchanged={key: cached.revision})
     else:
@@ -100,7 +103,8 @@ class _InUse:
     """The addresses and ports of all services but one, and the addresses for which others have created an IPAddress."""
 
     def __init__(self, feed: Feed, exclude: core.Service) -> None:
-        services, self._addresses = feed.cache(SERVICES), feed.cache(IP_ADDRESSES)
+        services = feed.cache(SERVICES)
+        self._addresses = feed.cache(IP_ADDRESSES)
         self._holders = services.tally(_count_claims)
         self._own = claims_of(services.get(key_of(SERVICES, exclude.metadata.namespace, exclude.metadata.name)))
 

@@ -61,7 +61,8 @@ def apply(
     Fields that the manager applied before and that ``config`` no longer has are removed, unless others own them
     too. Raises BadRequest, Invalid, and Conflict naming the fields that others own.
     """
-    type_, manager = structure.of_kind(kind), Manager(name, APPLY, kind.api_version, subresource)
+    type_ = structure.of_kind(kind)
+    manager = Manager(name, APPLY, kind.api_version, subresource)
     before = _plain(live) if live is not None else {}
     try:
         _check_fields(kind, config)

@@ -22,7 +22,9 @@ from knarr.control.apiserver.store.preconditions import Companion
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
-SERVICES, ADDRESSES, RANGES = by_name("services"), by_name("ipaddresses"), by_name("servicecidrs")
+SERVICES = by_name("services")
+ADDRESSES = by_name("ipaddresses")
+RANGES = by_name("servicecidrs")
 NAME = "kubernetes"
 """The range that the flag of the apiserver sets."""
 FINALIZER = "networking.k8s.io/service-cidr-finalizer"
@@ -67,7 +69,8 @@ def companions(new: Service | None, old: Service | None, feed: Feed) -> tuple[Co
     """The objects to write and delete together with a service, so that its IPAddresses match its cluster IPs."""
     cache = feed.cache(ADDRESSES)
     desired = {obj.metadata.name: obj for obj in addresses_of(new)}
-    companions, held = [], {obj.metadata.name for obj in addresses_of(old)}
+    companions = []
+    held = {obj.metadata.name for obj in addresses_of(old)}
     for name, address in desired.items():
         key = ADDRESSES.registry_prefix + name
         current = cache.get(key)

@@ -37,8 +37,11 @@ class Decisions:
     def __init__(
         self, server: "Server", storage: Storage, feed: Feed, enforces_quotas: bool, counts_quotas: bool
     ) -> None:
-        self._server, self._storage, self._feed = server, storage, feed
-        self._enforces_quotas, self._counts_quotas = enforces_quotas, counts_quotas
+        self._server = server
+        self._storage = storage
+        self._feed = feed
+        self._enforces_quotas = enforces_quotas
+        self._counts_quotas = counts_quotas
         self._allocation_locks = defaultdict[Kind, asyncio.Lock](asyncio.Lock)
         self._quotas = asyncio.Lock()
 

@@ -13,7 +13,8 @@ from knarr.control.api import errors
 from knarr.control.api.kind import Kind
 from knarr.control.api.meta import ApiObject, copy_of, pod_is_finished, set_condition
 
-FOREGROUND, ORPHAN = "foregroundDeletion", "orphan"
+FOREGROUND = "foregroundDeletion"
+ORPHAN = "orphan"
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 """Finalizer that keeps a definition until the objects of its kind are gone."""
 ORPHANING_KINDS = ("Job", "ReplicationController")

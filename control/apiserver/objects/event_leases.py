@@ -27,14 +27,17 @@ class EventLeases:
     """Provides the store lease for an event that is written now."""
 
     def __init__(self, storage: Storage, ttl_s: int = TTL_S, reuse_s: float = REUSE_S) -> None:
-        self._storage, self._ttl_s, self._reuse_s = storage, ttl_s, reuse_s
+        self._storage = storage
+        self._ttl_s = ttl_s
+        self._reuse_s = reuse_s
         self._leases: deque[_Lease] = deque()
         self._rotating = asyncio.Lock()
 
     async def lease(self, stored: int = 0) -> int:
         """A lease that lasts at least the TTL, unless the limit is reached. ``stored``: how many events there are."""
         async with self._rotating:
-            now, newest = asyncio.get_running_loop().time(), self._leases[-1] if self._leases else None
+            now = asyncio.get_running_loop().time()
+            newest = self._leases[-1] if self._leases else None
             if newest is None or now - newest.granted_at > self._reuse_s or newest.writes >= WRITES_PER_LEASE:
                 await self._trim(now, stored)
                 newest = _Lease(await self._storage.grant_lease(self._ttl_s + int(self._reuse_s)), now)

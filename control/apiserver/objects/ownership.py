@@ -73,7 +73,10 @@ class Write:
         as_json: tuple[Any, Any] | None = None,
     ) -> None:
         self._as_json = as_json
-        self._kind, self._old, self._new, self._subresource = kind, old, new, subresource
+        self._kind = kind
+        self._old = old
+        self._new = new
+        self._subresource = subresource
         self._changes: dict[str, Changes] = {}
 
     def changes(self, version: str) -> Changes:
@@ -94,7 +97,9 @@ class Write:
         return entry
 
     def _convert(self, version: str) -> tuple[Kind, Any, Any]:
-        kind, old, new = self._kind, self._old, self._new
+        kind = self._kind
+        old = self._old
+        new = self._new
         if version != kind.api_version:
             with suppress(UnknownKind, DecodeError):
                 target = by_kind(version, kind.kind)
@@ -148,7 +153,8 @@ def record_update(kind: Kind, old: ApiObject, new: ApiObject, manager: Manager, 
 
     For a subresource, ``new`` has only the changes that it permits. Raises as ``record_create``.
     """
-    entries, submitted = managedfields.read(old), new
+    entries = managedfields.read(old)
+    submitted = new
     if not manager.subresource:
         if managedfields.read(new) != entries and (requested := _requested_entries(kind, new)) is not None:
             entries = requested
@@ -165,7 +171,8 @@ def record_scale(kind: Kind, old: ApiObject, new: ApiObject, name: str, replicas
     As in Kubernetes, the entry has no time, replicas that had no owner do not get one, and 0 has no owner
     because a Scale omits it.
     """
-    entries, write = managedfields.read(old), Write(kind, old, new)
+    entries = managedfields.read(old)
+    write = Write(kind, old, new)
     others = [write.take_from(entry) for entry in entries]
     if not replicas:
         managedfields.write(new, others)

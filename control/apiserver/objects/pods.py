@@ -26,7 +26,9 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import policy_v1_pb2 as policy
 from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
-PODS, BUDGETS, EVENTS = by_name("pods"), by_name("poddisruptionbudgets"), by_name("events")
+PODS = by_name("pods")
+BUDGETS = by_name("poddisruptionbudgets")
+EVENTS = by_name("events")
 
 NOT_RUNNING_PHASES = ("Pending", "Succeeded", "Failed")
 
@@ -176,7 +178,8 @@ def _with_disruption_target(old: core.Pod) -> core.Pod:
     """The pod with the condition DisruptionTarget, by which a Job distinguishes evictions from failures."""
     new: core.Pod = meta.copy_of(old)
     new.metadata.resourceVersion = ""
-    reason, message = "EvictionByEvictionAPI", "Eviction API: evicting"
+    reason = "EvictionByEvictionAPI"
+    message = "Eviction API: evicting"
     meta.set_pod_condition(new, "DisruptionTarget", "True", reason, message)
     return new
 

@@ -168,7 +168,8 @@ class Reader:
     """The read verbs, for every kind. ``main.py`` sets ``measure`` and ``spans``, which query the nodes."""
 
     def __init__(self, storage: Storage, feed: Feed) -> None:
-        self._storage, self.feed = storage, feed
+        self._storage = storage
+        self.feed = feed
         self.measure: Measure = _no_measurements
         self.spans: Spans = _no_spans
         self.extension_servers: ExtensionServers | None = None
@@ -306,7 +307,8 @@ class Reader:
 
     async def _list_at(self, selection: Selection, limit: int, revision: int, start: str) -> Listing:
         """A page as it was at ``revision`` (0: the latest), from the watch cache if that still has it."""
-        cache, cached = self.feed.cache(selection.kind), None
+        cache = self.feed.cache(selection.kind)
+        cached = None
         # A webhook converts custom objects before selectors are applied, but not their past versions in the cache.
         if revision == self.feed.revision or selection.everything or not selection.kind.custom:
             cached = cache.items_at(
@@ -317,10 +319,8 @@ class Reader:
         matching = cached if selection.everything else await compute(_filter_matching, selection, cached)
         if not limit or len(matching) <= limit:
             return Listing([item.obj for item in matching], revision)
-        page, count = (
-            matching[:limit],
-            cache.count_at(selection.prefix, start, revision) if selection.everything else len(matching),
-        )
+        page = matching[:limit]
+        count = cache.count_at(selection.prefix, start, revision) if selection.everything else len(matching)
         token = encode_token(revision, _after(selection, page[-1].key))
         return Listing([item.obj for item in page], revision, token, count - limit)
 
@@ -374,7 +374,8 @@ class Reader:
     async def _follow(
         self, selection: Selection, cursor: Cursor, position: int, bookmarks: bool
     ) -> AsyncGenerator[Event, None]:
-        loop, sent_revision = asyncio.get_running_loop(), 0
+        loop = asyncio.get_running_loop()
+        sent_revision = 0
         due = loop.time() + BOOKMARK_S
         while True:
             check_caller(self.feed)

@@ -63,7 +63,8 @@ class Registry(Writer):
         As in Kubernetes, a status update also replaces labels and similar metadata, unless ``only_status``.
         """
         audit.record_objects(obj)
-        kind, desired = self._kind_of(obj), meta.copy_of(obj)
+        kind = self._kind_of(obj)
+        desired = meta.copy_of(obj)
         resolve_namespace(kind, desired, namespace)
 
         def replace_object(old: Any) -> Any:
@@ -102,7 +103,8 @@ class Registry(Writer):
         """Run policies and webhooks on the Scale of a change. ``sent`` is the Scale in the request, if it has one."""
         desired = scale.to_scale(kind, new) if sent is None else meta.copy_of(sent)
         identity = old.metadata.namespace, old.metadata.name
-        replicas, before = desired.spec.replicas, scale.to_scale(kind, old)
+        replicas = desired.spec.replicas
+        before = scale.to_scale(kind, old)
         await self.admission.review(Request("update", kind, *identity, user, desired, before, "scale", dry_run))
         if desired.spec.replicas != replicas:
             scale.set_replicas(kind, new, desired.spec.replicas)
@@ -208,7 +210,8 @@ class Registry(Writer):
     ) -> Listing:
         """Delete the selected objects. Returns those deleted, without those removed or replaced in the meantime."""
         listing = await self.list(selection)
-        waiting, deleted = iter([*listing.items]), dict[str, Any]()
+        waiting = iter([*listing.items])
+        deleted = dict[str, Any]()
 
         async def work() -> None:
             for obj in waiting:

@@ -61,7 +61,8 @@ async def run_stream_handler(
     registry: Registry, handle: Callable[[], AsyncGenerator[Any, None]]
 ) -> AsyncGenerator[Any, None]:
     """Like ``run_handler``, for a stream. It is retried only before its first message."""
-    seen, is_open = registry.feed.revision, False
+    seen = registry.feed.revision
+    is_open = False
     with _limits():
         try:
             async with aclosing(handle()) as messages:

@@ -18,7 +18,8 @@ def to_scale(kind: Kind, obj: Any) -> Scale:
         setattr(scale.metadata, name, getattr(obj.metadata, name))
     scale.metadata.creationTimestamp.CopyFrom(obj.metadata.creationTimestamp)
     if kind.custom:
-        paths, content = kind.custom.version.subresources.scale, content_of(obj)
+        paths = kind.custom.version.subresources.scale
+        content = content_of(obj)
         scale.spec.replicas = _number(content, paths.specReplicasPath)
         scale.status.replicas = _number(content, paths.statusReplicasPath)
         scale.status.selector = str(_find(content, paths.labelSelectorPath) or "")

@@ -27,7 +27,8 @@ class NotAvailable(Exception):
 
     def __init__(self, cause: Cause, *others: Cause) -> None:
         super().__init__(cause.message)
-        self.cause, self.causes = cause, [cause, *others]
+        self.cause = cause
+        self.causes = [cause, *others]
 
 
 Claim = str | tuple[str, int]
@@ -50,7 +51,9 @@ class _Taken:
     """
 
     def __init__(self, others: Container[Claim], own: set[Claim]) -> None:
-        self._others, self.own, self.given = others, own, set[Claim]()
+        self._others = others
+        self.own = own
+        self.given = set[Claim]()
 
     def __contains__(self, claim: Claim) -> bool:
         return claim in self.given or claim in self._others

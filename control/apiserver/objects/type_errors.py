@@ -20,7 +20,8 @@ from knarr.control.api.serialization.scalars import JSON
 STEP = re.compile(r"\[((?:[^\]]|\](?![.\[]|$))*)\]|([^.\[]+)")
 """A member, or an item of a list or map, in a path such as ``spec.ports[0].name``."""
 TYPES = {"double": "float64", "bytes": "[]uint8"}
-TIME, MICRO_TIME = "2006-01-02T15:04:05Z07:00", "2006-01-02T15:04:05.000000Z07:00"
+TIME = "2006-01-02T15:04:05Z07:00"
+MICRO_TIME = "2006-01-02T15:04:05.000000Z07:00"
 SYNTAX = {
     "Expecting value": "looking for beginning of value",
     "Expecting property name enclosed in double quotes": "looking for beginning of object key string",
@@ -109,7 +110,8 @@ def _locate(data: JSON, message: type[Any], path: str) -> tuple[Location, JSON]:
     inner: Any = message.DESCRIPTOR
     field: Field | None = None
     item_type = ""
-    location, value = Location(inner.name, (), _go_type(inner)), data
+    location = Location(inner.name, (), _go_type(inner))
+    value = data
     for item, member in STEP.findall(path):
         if member:
             if fields_of(inner).special == "either":  # only the variant that is a schema has members
@@ -118,13 +120,15 @@ def _locate(data: JSON, message: type[Any], path: str) -> tuple[Location, JSON]:
             if member not in message_fields.members:
                 break
             chain, field = message_fields.members[member]
-            struct, embedded = inner.name, []
+            struct = inner.name
+            embedded = []
             for name in chain:
                 inner = inner.fields_by_name[name].message_type
                 embedded.append(inner.name)
             value = value.get(member) if isinstance(value, dict) else None
             location = Location(struct, (*location.members, *embedded, member), _type_of(inner, field, whole=True))
-            item_type, inner = _type_of(inner, field, whole=False), _message_of(inner, field) or inner
+            item_type = _type_of(inner, field, whole=False)
+            inner = _message_of(inner, field) or inner
         else:
             value = _item(value, item)
             location = location._replace(type=item_type)

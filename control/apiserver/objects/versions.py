@@ -61,7 +61,8 @@ class VersionedRegistry(Registry):
 
     async def _from_cache(self, kind: Kind, objs: Sequence[Any]) -> builtins.list[Any]:
         """Objects of the cache in the version of ``kind``. The cache keeps them: a webhook converts each only once."""
-        converted, cache = await self._storage.convert(kind, objs), self.feed.cache(kind)
+        converted = await self._storage.convert(kind, objs)
+        cache = self.feed.cache(kind)
         for obj, result in zip(objs, converted, strict=True):
             if result is not obj:
                 cache.exchange(key_of(kind, obj.metadata.namespace, obj.metadata.name), obj, result)
@@ -100,7 +101,8 @@ class VersionedRegistry(Registry):
         kind = self._kind_of(obj)
         if kind.stored_as:
             _check(kind, obj, None)
-            obj, options = _to_stored(kind, obj), replace(options, version=kind.api_version)
+            obj = _to_stored(kind, obj)
+            options = replace(options, version=kind.api_version)
         return to_served_version(kind, await super()._create_with(obj, namespace, options))
 
     async def change(

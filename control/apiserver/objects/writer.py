@@ -101,11 +101,13 @@ class Writer(Reader):
         ``counts_quotas`` is whether this server maintains the status of quotas.
         """
         super().__init__(storage, feed)
-        self.allocator, self.events = allocator, events
+        self.allocator = allocator
+        self.events = events
         self.pod_ranges = PodRanges(feed.cache(NODES))
         self.signer = signer
         self.admission = AdmissionChain(feed, enabled, partial(complete_pod, self))
-        self.auditor, self.write_pacer = audit.Auditor(), WritePacer()
+        self.auditor = audit.Auditor()
+        self.write_pacer = WritePacer()
         self.leave: Callable[[], Awaitable[None]] = _no_endpoints
         """Removes this server from the endpoints of the service ``kubernetes``."""
         self.metrics: Callable[[], Awaitable[str]] = _no_metrics
@@ -132,7 +134,8 @@ class Writer(Reader):
         return await self._create_with(obj, namespace, WriteOptions("", user, dry_run, is_checked=is_checked))
 
     async def _create_with(self, obj: ObjectT, namespace: str, options: WriteOptions) -> ObjectT:
-        kind, user = self._kind_of(obj), options.user
+        kind = self._kind_of(obj)
+        user = options.user
         audit.record_objects(obj)
         set_author(user)
         if kind.source == ANSWERED:
@@ -248,17 +251,20 @@ class Writer(Reader):
             except Outdated as err:
                 await self._decisions.prepare_retry(err)
             except Changed as err:
-                old, is_current = err.current, True
+                old = err.current
+                is_current = True
             except errors.ApiError as err:  # kept in a variable, it would form a reference cycle with this frame
                 if is_current or isinstance(err, errors.Unavailable | errors.Timeout):  # the write may have happened
                     raise
-                old, is_current = await self._read(kind, namespace, name), True
+                old = await self._read(kind, namespace, name)
+                is_current = True
                 if old.revision == tried_revision:
                     raise
             else:
                 if is_current or result[0].metadata.resourceVersion != old.obj.metadata.resourceVersion:
                     return result
-                old, is_current = await self._read(kind, namespace, name), True
+                old = await self._read(kind, namespace, name)
+                is_current = True
                 if old.revision == tried_revision:
                     return result
         raise errors.conflict(kind, name, errors.MODIFIED)

@@ -56,7 +56,9 @@ class Create:
     """The creation of ``obj``, whose namespace is resolved."""
 
     def __init__(self, kind: Kind, obj: ApiObject, options: WriteOptions) -> None:
-        self._kind, self._options, self._now = kind, options, times.now()
+        self._kind = kind
+        self._options = options
+        self._now = times.now()
         self._has_json_form = options.is_checked
         identity = obj.metadata.namespace, obj.metadata.name
         self.request = Request("create", kind, *identity, options.user, obj, None, "", options.dry_run, options.version)
@@ -111,7 +113,10 @@ class Update:
     """The replacement of ``old`` by ``new``."""
 
     def __init__(self, kind: Kind, old: ApiObject, new: ApiObject, options: WriteOptions) -> None:
-        self._kind, self._old, self._options, self._now = kind, old, options, times.now()
+        self._kind = kind
+        self._old = old
+        self._options = options
+        self._now = times.now()
         identity = old.metadata.namespace, old.metadata.name
         self.request = Request(
             "update", kind, *identity, options.user, new, old, options.subresource, options.dry_run, options.version,
@@ -127,7 +132,8 @@ class Update:
         return Steps((self._record_owner, self._set_defaults), (self._check_version, self._restore_server_fields))
 
     def _record_owner(self, new: ApiObject) -> None:
-        kind, options = self._kind, self._options
+        kind = self._kind
+        options = self._options
         if not options.owned:
             manager = Manager(options.user.manager, UPDATE, options.version or kind.api_version, options.subresource)
             ownership.record_update(kind, self._old, new, manager, self._now.seconds)

@@ -35,7 +35,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-NONE, METADATA, REQUEST, RESPONSE = "None", "Metadata", "Request", "RequestResponse"
+NONE = "None"
+METADATA = "Metadata"
+REQUEST = "Request"
+RESPONSE = "RequestResponse"
 STREAMED = ("exec", "attach", "portforward", "proxy")
 """Subresources that are opened, not created."""
 LEVELS = auditpolicy.LEVELS
@@ -108,7 +111,8 @@ class Auditor:
     """Passes each line of the log to ``write``, if set. By default it logs the metadata of all requests."""
 
     def __init__(self, write: Callable[[str], None] | None = None, rules: Sequence[Rule] = (Rule(METADATA),)) -> None:
-        self._write, self._rules = write, rules
+        self._write = write
+        self._rules = rules
         self.requests = RequestMetrics()
         self.fairness: Fairness | None = None
         """Flow control for requests. None means no concurrency limit."""
@@ -148,7 +152,8 @@ def record_attributes(user: "User", attributes: "Attributes") -> None:
     """
     entry = _current.get()
     if entry is not None and (entry.about is None or entry.about.verb == "impersonate"):
-        entry.user, entry.about = user, attributes
+        entry.user = user
+        entry.about = attributes
         if entry.fairness is not None and attributes.verb != "impersonate":
             entry.seat = entry.fairness.enter(user, attributes)
 

@@ -11,8 +11,10 @@ from knarr.control.apiserver.identity import AUTHENTICATED, MASTERS
 from knarr.protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 UNAUTHENTICATED = "system:unauthenticated"
-NODES, ACCOUNTS = "system:nodes", "system:serviceaccounts"
-MANAGER, SCHEDULER = "system:kube-controller-manager", "system:kube-scheduler"
+NODES = "system:nodes"
+ACCOUNTS = "system:serviceaccounts"
+MANAGER = "system:kube-controller-manager"
+SCHEDULER = "system:kube-scheduler"
 EVERYTHING = ("*",)
 LEASES = (("get", "create", "update"), ("coordination.k8s.io",), ("leases",))
 
@@ -37,7 +39,8 @@ def built_in() -> Iterator[flowcontrol.PriorityLevelConfiguration | flowcontrol.
         response = {"type": "Queue", "queuing": queuing}
         limits = {"nominalConcurrencyShares": shares, "lendablePercent": lent, "limitResponse": response}
         yield _level(name, type="Limited", limited=limits)
-    control_plane, system = [_user(MANAGER), _user(SCHEDULER)], [_account("kube-system", "*")]
+    control_plane = [_user(MANAGER), _user(SCHEDULER)]
+    system = [_account("kube-system", "*")]
     yield _schema("system-leader-election", 100, [*control_plane, *system], "leader-election", rules=(LEASES,))
     yield _schema("workload-leader-election", 200, [_group(ACCOUNTS)], "leader-election", rules=(LEASES,))
     heartbeats = ((EVERYTHING, ("",), ("nodes", "nodes/status")), (EVERYTHING, ("coordination.k8s.io",), ("leases",)))

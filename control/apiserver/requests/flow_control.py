@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from knarr.control.apiserver.store.feed import Feed
     from knarr.protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
-SCHEMAS, LEVELS = by_name("flowschemas"), by_name("prioritylevelconfigurations")
+SCHEMAS = by_name("flowschemas")
+LEVELS = by_name("prioritylevelconfigurations")
 SEATS = 100
 """How many requests are handled concurrently. Kubernetes' apiserver allows 600, but uses all CPUs. This one uses a
 single CPU, so all requests in flight delay each other, and admitting more does not increase throughput."""
@@ -50,7 +51,8 @@ class Seat:
     __slots__ = ("flow", "is_taken")
 
     def __init__(self, flow: Flow, is_taken: bool) -> None:
-        self.flow, self.is_taken = flow, is_taken
+        self.flow = flow
+        self.is_taken = is_taken
 
     def leave(self) -> None:
         """Release the seat to the next request."""
@@ -83,7 +85,8 @@ class Fairness:
         self._seats = seats
         self.changed = asyncio.Event()
         """Set when a request detects that a flow schema or a priority level has changed."""
-        self._schema_cache, self._level_cache = feed.cache(SCHEMAS), feed.cache(LEVELS)
+        self._schema_cache = feed.cache(SCHEMAS)
+        self._level_cache = feed.cache(LEVELS)
         self._seen = -1
         """The number of cache changes that have been loaded."""
         self._levels: dict[str, Level] = {}
@@ -144,7 +147,8 @@ class Fairness:
 
     def _read(self) -> None:
         """Reload the schemas and levels. Requests that have a seat, or wait for one, keep their level."""
-        schemas, levels = self._schema_cache, self._level_cache
+        schemas = self._schema_cache
+        levels = self._level_cache
         self._seen = schemas.changes + levels.changes
         self.changed.set()
         self._forget()

@@ -26,7 +26,8 @@ VERBS = {
 STREAMS = ("exec", "attach", "portforward", "proxy", "log")
 """Long-running subresources, whose duration the client decides."""
 
-PODS, NODES = by_name("pods"), by_name("nodes")
+PODS = by_name("pods")
+NODES = by_name("nodes")
 
 
 class RequestMetrics:
@@ -38,10 +39,8 @@ class RequestMetrics:
 
     def observe_request(self, attributes: "Attributes", code: int, seconds: float) -> None:
         """Count one request."""
-        verb, (resource, _, part) = (
-            VERBS.get(attributes.verb, attributes.verb.upper()),
-            attributes.resource.partition("/"),
-        )
+        verb = VERBS.get(attributes.verb, attributes.verb.upper())
+        (resource, _, part) = attributes.resource.partition("/")
         self._counts[verb, resource, code] += 1
         if verb != "WATCH" and part not in STREAMS:
             self._durations[verb].observe(seconds)

@@ -63,7 +63,8 @@ class Aggregator:
     """Proxies requests to the servers behind API services. ``tls`` is our client certificate; None without TLS."""
 
     def __init__(self, registry: Registry, tls: TLS | None) -> None:
-        self._registry, self._tls = registry, tls
+        self._registry = registry
+        self._tls = tls
         self._session: aiohttp.ClientSession | None = None
         self._resources: dict[str, list[dict[str, Any]]] = {}
         """The resources that each available API service serves, from its APIResourceList."""
@@ -213,7 +214,8 @@ class Aggregator:
 
     def _is_due(self, service: APIService) -> bool:
         """Whether the API service or the addresses of its server have changed since the last check, or it is old."""
-        reference, now = service.spec.service, time.monotonic()
+        reference = service.spec.service
+        now = time.monotonic()
         versions = [
             item.obj.metadata.resourceVersion
             for item in self._registry.feed.cache(SLICES).items(prefix_of(SLICES, reference.namespace))
@@ -228,7 +230,8 @@ class Aggregator:
 
     async def _check(self, service: APIService) -> str:
         """Fetch the server's resources, and update the API service's condition. Returns the error, or ""."""
-        name, error = service.metadata.name, ""
+        name = service.metadata.name
+        error = ""
         path = f"/apis/{service.spec.group}/{service.spec.version}"
         try:
             resource_list = await self._read(service, path)
@@ -294,7 +297,8 @@ class Aggregator:
         """
         cache = self._registry.feed.cache(API_SERVICES)
         for item in cache.items(API_SERVICES.registry_prefix):
-            service, name = item.obj, item.obj.metadata.name
+            service = item.obj
+            name = item.obj.metadata.name
             if not service.spec.HasField("service"):
                 continue
             reference = service.spec.service
@@ -336,12 +340,14 @@ def identity_headers(user: User) -> list[tuple[str, str]]:
 def attributes(method: str, url: URL) -> Attributes | None:
     """The attributes that a request for another server's objects needs permission for; None for discovery."""
     parts = url.path.strip("/").split("/")
-    group, rest = parts[1], parts[3:]
+    group = parts[1]
+    rest = parts[3:]
     if parts[0] != "apis" or not rest:
         return None
     namespace = ""
     if rest[:1] == ["namespaces"] and len(rest) > 2:
-        namespace, rest = rest[1], rest[2:]
+        namespace = rest[1]
+        rest = rest[2:]
     plural, name, subresource = [*rest, "", "", ""][:3]
     verb = VERBS.get(method, method.lower())
     if verb == "get" and plural and not name:
@@ -360,7 +366,8 @@ def _context(bundle: bytes, insecure: bool, tls: TLS | None, written_at: tuple[i
     """
     context = load_ca_bundle(bundle)
     if insecure:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     if tls is not None:
         context.load_cert_chain(tls.cert, tls.key)
     return context

@@ -148,9 +148,11 @@ def _decode_error(
     """The error for content that is not an object of the kind."""
     path, text = field_errors[0]
     detail = type_error_message(content, message, path) if path and content is not None else text
-    name, version = kind.kind, kind.version
+    name = kind.kind
+    version = kind.version
     if path in TYPE and isinstance(content, dict):
-        name, api_version = str(content.get("kind") or name), str(content.get("apiVersion") or kind.api_version)
+        name = str(content.get("kind") or name)
+        api_version = str(content.get("apiVersion") or kind.api_version)
         version = api_version.rpartition("/")[2]
         detail = f'no kind "{name}" is registered for version "{api_version}"'
         with suppress(UnknownKind):

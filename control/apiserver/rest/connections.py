@@ -15,7 +15,8 @@ from knarr.rpc.client_trust import guard_http
 
 HEAD_S, BODY_S = 30.0, 60.0
 """Timeouts for receiving the head of a request and its body. The TLS handshake has the timeout of a head."""
-HEAD_BYTES_MAX, BODY_BYTES_MAX = 1 << 20, 3 << 20
+HEAD_BYTES_MAX = 1 << 20
+BODY_BYTES_MAX = 3 << 20
 HEADERS_MAX, PARAMETERS_MAX, SEGMENTS_MAX = 4096, 10_000, 256
 """aiohttp's router takes time in proportion to the length of a path times the number of its segments."""
 
@@ -55,7 +56,9 @@ class _Connection(web.RequestHandler):
         """Record that a handler starts or finishes. In both cases no head is being received."""
         if self._closing is not None:
             self._closing.cancel()
-        self._is_handling, self._closing, self._head_bytes = is_handling, None, 0
+        self._is_handling = is_handling
+        self._closing = None
+        self._head_bytes = 0
 
     def _await_head(self) -> None:
         if self._closing is None:
@@ -91,7 +94,8 @@ async def serving(app: web.Application, listen: str, tls: SSLContext | None) -> 
     """Serve ``app`` on ``listen`` (``host:port,...``) within the block. Raises OSError."""
     runner = web.AppRunner(app, shutdown_timeout=2.0, handler_cancellation=True)
     await runner.setup()
-    server, loop = runner.server, asyncio.get_running_loop()
+    server = runner.server
+    loop = asyncio.get_running_loop()
     assert server is not None
     guard_http(server, lambda reason: error_response(errors.Unauthorized(reason)))
     server.request_handler = partial(_handle, server.request_handler)

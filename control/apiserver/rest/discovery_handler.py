@@ -25,7 +25,8 @@ class Documents:
     """Serves the documents. Discovery includes the API services of the aggregator."""
 
     def __init__(self, registry: Registry, aggregator: Aggregator) -> None:
-        self._registry, self._others = registry, aggregator
+        self._registry = registry
+        self._others = aggregator
         self._kinds = registry.feed.kinds
 
     def find(self, path: str, request: web.Request) -> web.Response | None:

@@ -188,7 +188,9 @@ class Gateway:
 
         ``authenticate`` finds the user of a token, and replaces all other ways to log in. It raises Unauthorized.
         """
-        self._registry, self._relay, self._authenticate = registry, relay, authenticate
+        self._registry = registry
+        self._relay = relay
+        self._authenticate = authenticate
         self._kinds = registry.feed.kinds
         self._backend_proxy = Proxy(registry, relay)
         self._aggregator = Aggregator(registry, tls)
@@ -253,7 +255,8 @@ class Gateway:
             )
 
     async def _handle(self, request: web.Request, path: str) -> web.StreamResponse:
-        feed, user = self._registry.feed, await self._user(request)
+        feed = self._registry.feed
+        user = await self._user(request)
         if (service := self._aggregator.find(path)) is not None:
             return await self._aggregator.serve(request, service, user)
         if (target := paths.parse(self._kinds, path)) is not None:
@@ -323,7 +326,8 @@ class Gateway:
 
     async def _resource(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         verb, handler = self._route(request, target)
-        kind, fields = target.kind, request.query.get("fieldSelector", "")
+        kind = target.kind
+        fields = request.query.get("fieldSelector", "")
         attributes = Attributes.of(verb, kind, target.namespace, target.name, target.subresource, fields)
         authorize(user, attributes, self._registry.feed)
         if request.method not in READS and target.subresource not in STREAMED:
@@ -359,7 +363,8 @@ class Gateway:
 
     async def _get(self, request: web.Request, target: Target, user: User) -> web.Response:
         obj = await self._registry.get(target.kind, target.namespace, target.name)
-        form, include = _form(request, target.kind), request.query.get("includeObject", "")
+        form = _form(request, target.kind)
+        include = request.query.get("includeObject", "")
         return await compute(responses.stored_response, target.kind, obj, form, include)
 
     async def _list(self, request: web.Request, target: Target, user: User) -> web.Response:
@@ -388,7 +393,8 @@ class Gateway:
         body = await read_body(request, target.kind, target.kind.message)
         check_name(target, body.obj)
         dry_run = is_dry_run(request.query, "UpdateOptions")
-        needs_version, args = requires_version(target.kind), (target.subresource, user, dry_run, target.namespace)
+        needs_version = requires_version(target.kind)
+        args = (target.subresource, user, dry_run, target.namespace)
         try:
             obj = await self._registry.update(body.obj, *args, needs_version=needs_version)
         except errors.NotFound:
@@ -402,10 +408,12 @@ class Gateway:
     async def _patch(self, request: web.Request, target: Target, user: User) -> web.Response:
         is_strict = request.query.get("fieldValidation") == "Strict"
         unknown: list[tuple[str, str]] = []
-        data, content_type = await body_of(request), request.headers.get("Content-Type", "")
+        data = await body_of(request)
+        content_type = request.headers.get("Content-Type", "")
         patch_type, body, duplicates = await compute(bodies.decode_patch, data, content_type, is_strict)
         dry_run = is_dry_run(request.query, "PatchOptions", patch_type)
-        identity, write_args = (target.kind, target.namespace, target.name), (target.subresource, user, dry_run)
+        identity = (target.kind, target.namespace, target.name)
+        write_args = (target.subresource, user, dry_run)
         if patch_type == "apply":
             obj, is_new = await self._registry.apply(*identity, body, *write_args, flag(request.query, "force"))
         else:
@@ -543,5 +551,6 @@ async def _object_response(
     request: web.Request, kind: Kind, obj: Any, code: int = 200, warnings: list[str] | None = None
 ) -> web.Response:
     all_warnings = [*(warnings or ()), *(warnings_of(obj) if kind is DEFINITIONS and request.method != "GET" else ())]
-    form, include = _form(request, kind), request.query.get("includeObject", "")
+    form = _form(request, kind)
+    include = request.query.get("includeObject", "")
     return await compute(responses.object_response, kind, obj, form, include, code, all_warnings)

@@ -24,7 +24,8 @@ class Health:
 
         ``store`` is the reason why the store cannot be used, or "".
         """
-        endpoint, name = f"/{path.strip('/').partition('/')[0]}", path.strip("/").partition("/")[2]
+        endpoint = f"/{path.strip('/').partition('/')[0]}"
+        name = path.strip("/").partition("/")[2]
         checks = _checks(endpoint, store)
         if endpoint not in ENDPOINTS or (name and name not in checks):
             return None

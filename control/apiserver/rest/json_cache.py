@@ -31,13 +31,15 @@ class JsonCache:
     """JSON texts by kind and uid. Each object has one entry, for the version that was read last."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
-        self._bytes_max, self._bytes = bytes_max, 0
+        self._bytes_max = bytes_max
+        self._bytes = 0
         self._cleared_at = time.monotonic()
         self._texts: dict[tuple[Any, str, str], tuple[str, bytes]] = {}
 
     def of(self, obj: "ApiObject", part: str = "") -> bytes:
         """The object without apiVersion and kind, as lists have it, or only its field ``part``."""
-        key, version = (obj.DESCRIPTOR, obj.metadata.uid, part), obj.metadata.resourceVersion
+        key = (obj.DESCRIPTOR, obj.metadata.uid, part)
+        version = obj.metadata.resourceVersion
         cached_version, text = self._texts.get(key, ("", b""))
         if cached_version and cached_version == version:
             return text
@@ -47,7 +49,8 @@ class JsonCache:
             self._texts[key] = version, encoded
         if self._bytes > self._bytes_max or time.monotonic() - self._cleared_at >= CLEAR_S:
             self._texts.clear()
-            self._bytes, self._cleared_at = 0, time.monotonic()
+            self._bytes = 0
+            self._cleared_at = time.monotonic()
         return encoded
 
     def encode_object(self, obj: "ApiObject") -> bytes:

@@ -34,7 +34,8 @@ class _Writer(HTMLParser):
 
     def __init__(self, prefix: str, host: str) -> None:
         super().__init__(convert_charrefs=False)
-        self._prefix, self._host = prefix, host
+        self._prefix = prefix
+        self._host = host
         self._changes: list[tuple[tuple[int, int], str, str]] = []
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
@@ -52,7 +53,8 @@ class _Writer(HTMLParser):
         starts = [0]
         for line in page.split("\n"):
             starts.append(starts[-1] + len(line) + 1)
-        parts, end = [], 0
+        parts = []
+        end = 0
         for (line_number, column), before, after in self._changes:
             start = starts[line_number - 1] + column
             parts += [page[end:start], after]

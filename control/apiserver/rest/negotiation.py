@@ -6,7 +6,9 @@ from functools import lru_cache
 
 from knarr.control.api.errors import ApiError
 
-JSON, YAML, PROTOBUF = "application/json", "application/yaml", "application/vnd.kubernetes.protobuf"
+JSON = "application/json"
+YAML = "application/yaml"
+PROTOBUF = "application/vnd.kubernetes.protobuf"
 ANY = ("*/*", "application/*", "")
 ACCEPT_MAX = 2048
 """How many characters of an Accept header are read."""
@@ -15,7 +17,8 @@ ACCEPT_MAX = 2048
 class NotAcceptable(ApiError):
     """The Accept header asks for a form that is not served."""
 
-    code, reason = 406, "NotAcceptable"
+    code = 406
+    reason = "NotAcceptable"
 
 
 @dataclass(frozen=True)

@@ -118,7 +118,8 @@ def _check_watch(options: ListOptions, has_initial: bool, field_errors: FieldErr
 
 def is_dry_run(query: MultiMapping[str], options: str, patch_type: str = "") -> bool:
     """Whether a write is a dry run. Validates all its options, whose kind is ``options``. Raises Invalid."""
-    field_errors, manager = FieldErrors(), query.get("fieldManager", "")
+    field_errors = FieldErrors()
+    manager = query.get("fieldManager", "")
     if patch_type == "apply" and not manager:
         field_errors.required("fieldManager", "is required for apply patch")
     elif patch_type not in ("", "apply") and "force" in query:
@@ -154,7 +155,8 @@ def queried_delete_options(query: MultiMapping[str]) -> DeleteOptions:
 
 def delete_options(message: DeleteOptionsMessage) -> DeleteOptions:
     """The options in a message. Raises Invalid."""
-    field_errors, propagation = FieldErrors(), message.propagationPolicy
+    field_errors = FieldErrors()
+    propagation = message.propagationPolicy
     if message.HasField("orphanDependents"):
         if message.HasField("propagationPolicy"):
             conflict = "orphanDependents and deletionPropagation cannot be both set"

@@ -22,7 +22,8 @@ from knarr.control.apiserver.store.backends import SERVICES, ready_endpoint
 from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
 from knarr.protos.k8s import core_v1_pb2 as core
 
-PODS, NODES = by_name("pods"), by_name("nodes")
+PODS = by_name("pods")
+NODES = by_name("nodes")
 HOP_BY_HOP = frozenset(
     [
         *("connection", "keep-alive", "proxy-authenticate", "proxy-authorization"),
@@ -118,7 +119,8 @@ class Proxy:
     """Forwards requests over persistent connections. ``aclose`` closes them."""
 
     def __init__(self, registry: Registry, relay: NodeRelay) -> None:
-        self._registry, self._relay = registry, relay
+        self._registry = registry
+        self._relay = relay
         self._session: aiohttp.ClientSession | None = None
 
     async def aclose(self) -> None:

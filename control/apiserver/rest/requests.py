@@ -38,7 +38,8 @@ async def selection(request: web.Request, target: Target) -> Selection:
 
 async def read_body(request: web.Request, kind: Kind, message: type[Any]) -> bodies.Body:
     """The object in the body. Its warnings are also part of an error response. Raises BadRequest."""
-    content_type, validation = request.headers.get("Content-Type", ""), request.query.get("fieldValidation", "Warn")
+    content_type = request.headers.get("Content-Type", "")
+    validation = request.query.get("fieldValidation", "Warn")
     body = await compute(bodies.decode_object, kind, message, await body_of(request), content_type, validation)
     for warning in body.warnings:
         warnings.add(warning)
@@ -58,7 +59,8 @@ def check_name(target: Target, obj: ApiObject) -> None:
 
 async def read_delete_options(request: web.Request, kind: Kind) -> DeleteOptions:
     """Options from the body, or else from the query. Raises BadRequest, Invalid."""
-    data, type_ = await body_of(request), bodies.media_type(request.headers.get("Content-Type", ""))
+    data = await body_of(request)
+    type_ = bodies.media_type(request.headers.get("Content-Type", ""))
     options = await compute(_decode_options, data, type_) if data else queried_delete_options(request.query)
     if options.propagation or kind.native not in ORPHANING_KINDS:
         return options

@@ -82,7 +82,9 @@ def status_json(err: errors.ApiError) -> dict[str, Any]:
 def success_response(kind: Kind, name: str, uid: str = "", code: int = 200) -> web.Response:
     """A Status that reports success. As in Kubernetes, that of a deletion has no code."""
     status = Status(status="Success", code=None if code == 200 else code)
-    status.details.name, status.details.group, status.details.kind = name, kind.group, kind.plural
+    status.details.name = name
+    status.details.group = kind.group
+    status.details.kind = kind.plural
     status.details.uid = uid
     return document(to_json(status), code)
 

@@ -22,7 +22,8 @@ async def tunnel_to_kubelet(request: web.Request, target: Target, relay: NodeRel
     url, tls = relay.http_of(node)
     names = [target.namespace, target.name]
     if target.subresource == "portforward":
-        path, query = "portForward", []
+        path = "portForward"
+        query = []
     else:
         path = target.subresource
         names.append(container_of(pod, request.query.get("container", "")))

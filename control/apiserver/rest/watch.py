@@ -32,16 +32,21 @@ class Renderer:
     """Turns the events of one watch into JSON text. Only the first event of a table has the columns."""
 
     def __init__(self, kind: Kind, form: Form, include: str) -> None:
-        self._kind, self._form, self._include, self._columns = kind, form, include, True
+        self._kind = kind
+        self._form = form
+        self._include = include
+        self._columns = True
 
     async def render(self, event: Event) -> bytes:
         """``{"type", "object"}`` of an event."""
         if event.type == "BOOKMARK":
             return dumps({"type": "BOOKMARK", "object": self._bookmark(event)})
-        is_last, obj = event.type == "DELETED", event.initial
+        is_last = event.type == "DELETED"
+        obj = event.initial
         if event.change is not None:
             obj = event.change.last() if is_last else event.change.now
-        text, self._columns = await compute(self._object, obj, is_last), False
+        text = await compute(self._object, obj, is_last)
+        self._columns = False
         return b'{"type":"%b","object":%b}' % (event.type.encode(), text)
 
     def _bookmark(self, event: Event) -> dict[str, Any]:

@@ -121,7 +121,8 @@ class _LoopbackStub:
     """An in-process stub of the service, which makes its calls as the caller of ``context``."""
 
     def __init__(self, service: CommandServicer, context: Call) -> None:
-        self._service, self._context = service, context
+        self._service = service
+        self._context = context
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         """A unary method, as gRPC's stubs have it. It raises ApiErrors."""

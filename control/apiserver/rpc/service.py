@@ -82,7 +82,9 @@ class Cluster(CommandServicer):
     """Implements protos/knarr/cluster.proto, which is the contract."""
 
     def __init__(self, registry: Registry, relay: NodeRelay, page: WebUI | None = None) -> None:
-        self._registry, self._relay, self._page = registry, relay, page
+        self._registry = registry
+        self._relay = relay
+        self._page = page
 
     @unary_handler
     async def Get(self, request: pb.GetRequest, context: grpc.aio.ServicerContext) -> pb.Object:
@@ -166,7 +168,8 @@ class Cluster(CommandServicer):
             return _object(changed, warnings)
 
     async def _update_scale(self, request: pb.UpdateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
-        kind, scale = self._kind(request.type), Scale()
+        kind = self._kind(request.type)
+        scale = Scale()
         if not request.object.Unpack(scale):
             raise errors.BadRequest(f"subresource scale takes an autoscaling/v1 Scale, got {request.object.type_url!r}")
         user = self._authorize(context, "update", kind, scale.metadata.namespace, scale.metadata.name, "scale")
@@ -229,7 +232,8 @@ class Cluster(CommandServicer):
     @unary_handler
     async def CreateToken(self, request: pb.CreateTokenRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Create a token for a service account."""
-        token_request, (namespace, name) = TokenRequest(), (request.namespace, request.service_account)
+        token_request = TokenRequest()
+        (namespace, name) = (request.namespace, request.service_account)
         if not request.request.Unpack(token_request):
             raise errors.BadRequest(f"not an authentication.k8s.io/v1 TokenRequest: {request.request.type_url!r}")
         user = self._authorize(context, "create", account_tokens.ACCOUNTS, namespace, name, "token")

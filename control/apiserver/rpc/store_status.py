@@ -23,7 +23,8 @@ class StoreStatus(MaintenanceServicer):
     """Serves Status, and no other RPC, to every client with a certificate of the cluster."""
 
     def __init__(self, registry: Reader, is_external: bool = False) -> None:
-        self._registry, self._is_external = registry, is_external
+        self._registry = registry
+        self._is_external = is_external
 
     async def Status(self, request: pb.StatusRequest, context: grpc.aio.ServicerContext) -> pb.StatusResponse:
         """The member's status, even while the store has no leader."""

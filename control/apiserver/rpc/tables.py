@@ -64,8 +64,10 @@ async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest
     fields = f"metadata.name={name}" if name else request.field_selector
     for verb in ("watch", "list"):  # the first verb classifies the request, and a watch needs no seat
         authorize(user, Attributes.of(verb, kind, namespace, field_selector=fields), registry.feed)
-    selection, columns = select(kind, namespace, request.label_selector, fields), _columns(kind, request)
-    version, only_changes = request.resource_version, request.only_changes
+    selection = select(kind, namespace, request.label_selector, fields)
+    columns = _columns(kind, request)
+    version = request.resource_version
+    only_changes = request.only_changes
     while True:
         if not version:
             page = await registry.list(selection)
@@ -73,7 +75,8 @@ async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest
                 raise errors.not_found(kind, name)
             if page.items and not only_changes:
                 yield await _table(columns, page.items, page.revision)
-            version, only_changes = str(page.revision), True
+            version = str(page.revision)
+            only_changes = True
         try:
             async with aclosing(registry.watch(selection, version, False, False)) as events:
                 async for event in events:
@@ -108,7 +111,8 @@ async def _objects(
 
 
 async def _table(columns: Columns, objects: list[Any], revision: int = 0) -> pb.Table:
-    header, now = columns.header(), time.time()
+    header = columns.header()
+    now = time.time()
     table = pb.Table(columns=len(header), cells=header, resource_version=str(revision or ""))
 
     def cells(at: int) -> list[str]:

@@ -13,7 +13,8 @@ from knarr.control.apiserver.store.feed import Feed
 from knarr.control.apiserver.store.storage import key_of, prefix_of
 from knarr.rpc.tls import default_context
 
-SERVICES, SLICES = by_name("services"), by_name("endpointslices")
+SERVICES = by_name("services")
+SLICES = by_name("endpointslices")
 SERVICE_LABEL = "kubernetes.io/service-name"
 
 

@@ -360,7 +360,10 @@ class Cursor:
     """A watcher's position in the ring."""
 
     def __init__(self, cache: Cache, at: int, since: int, topic: str) -> None:
-        self._cache, self._at, self._since, self._topic = cache, at, since, topic
+        self._cache = cache
+        self._at = at
+        self._since = since
+        self._topic = topic
 
     def take(self) -> list[Change]:
         """The changes since the last call, in order. Raises Expired after falling behind, or the error of ``close``."""

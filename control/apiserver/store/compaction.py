@@ -34,7 +34,8 @@ async def run_compaction(
 
     ``journal`` maps past times to revisions. Without it, only the last round's history is kept.
     """
-    version, revision = 0, 0
+    version = 0
+    revision = 0
     while True:
         try:
             if journal is not None and revision and retention.history_s > interval_s:

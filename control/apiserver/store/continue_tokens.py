@@ -27,7 +27,8 @@ def decode_token(token: str) -> tuple[int, str]:
     """The revision and the start key of a token. Raises BadRequest."""
     try:
         data = json.loads(base64.urlsafe_b64decode(token + "=" * (-len(token) % 4)))
-        revision, start = data["rv"], data["start"]
+        revision = data["rv"]
+        start = data["start"]
         if data["v"] != VERSION or not isinstance(revision, int) or not isinstance(start, str):
             raise ValueError(token)
         if revision <= 0 and revision != LATEST:

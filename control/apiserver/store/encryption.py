@@ -121,12 +121,14 @@ def _gcm(secret: bytes) -> Pair:
 
 def _cbc(secret: bytes) -> Pair:
     def seal(data: bytes, name: bytes) -> bytes:
-        iv, padder = os.urandom(BLOCK_BYTES), PKCS7(8 * BLOCK_BYTES).padder()
+        iv = os.urandom(BLOCK_BYTES)
+        padder = PKCS7(8 * BLOCK_BYTES).padder()
         cipher = Cipher(AES(secret), CBC(iv)).encryptor()
         return iv + cipher.update(padder.update(data) + padder.finalize()) + cipher.finalize()
 
     def unseal(sealed: bytes, name: bytes) -> bytes:
-        cipher, padder = Cipher(AES(secret), CBC(sealed[:BLOCK_BYTES])).decryptor(), PKCS7(8 * BLOCK_BYTES).unpadder()
+        cipher = Cipher(AES(secret), CBC(sealed[:BLOCK_BYTES])).decryptor()
+        padder = PKCS7(8 * BLOCK_BYTES).unpadder()
         return padder.update(cipher.update(sealed[BLOCK_BYTES:]) + cipher.finalize()) + padder.finalize()
 
     return seal, unseal

@@ -45,7 +45,9 @@ class Feed:
     """
 
     def __init__(self, etcd: Client, sealer: Encryptor = NO_ENCRYPTION) -> None:
-        self._etcd, self._sealer, self.kinds = etcd, sealer, Kinds()
+        self._etcd = etcd
+        self._sealer = sealer
+        self.kinds = Kinds()
         self._caches = {kind: Cache() for kind in KINDS}
         self.nodes = NodeGraph(self._caches[PODS])
         self._at = {kind.registry_prefix: [kind] for kind in KINDS}
@@ -155,10 +157,12 @@ class Feed:
     async def _range(self, prefix: bytes, revision: int) -> tuple[dict[Kind, list[Stored]], int]:
         """All objects below ``prefix`` at ``revision`` (0: the latest), and the revision they were read at."""
         by_kind: dict[Kind, list[Stored]] = defaultdict(list)
-        start, more = prefix, True
+        start = prefix
+        more = True
         while more:
             page = await self._etcd.range(start, prefix_end(prefix), revision=revision, limit=PAGE)
-            revision, more = revision or page.header.revision, page.more
+            revision = revision or page.header.revision
+            more = page.more
             for kv in page.kvs:
                 for kind in self._kinds_at(kv.key.decode(errors="replace")):
                     if item := await compute(_try_decode, kind, kv, self._sealer):
@@ -185,7 +189,8 @@ class Feed:
         unread = []
         for kind in kinds:
             self._at.setdefault(kind.registry_prefix, []).append(kind)
-            old, cache = before.get(kind), self._caches.pop(kind, None)
+            old = before.get(kind)
+            cache = self._caches.pop(kind, None)
             self._caches[kind] = Cache() if cache is None else cache  # an empty cache is falsy, but may have watchers
             if cache is None or old is None or _schema(old) != _schema(kind):
                 unread.append(kind)

@@ -130,7 +130,8 @@ class Journal:
     """Records writes, and finds the time and author of a revision, and the revision at a time."""
 
     def __init__(self, etcd: Client, clock: Clock | None = None) -> None:
-        self._etcd, self._clock = etcd, clock or Clock()
+        self._etcd = etcd
+        self._clock = clock or Clock()
         self._marks: list[Mark] = []
         self._read_to = 0
         self._pending: list[Entry] = []
@@ -175,14 +176,18 @@ class Journal:
 
     async def load(self) -> None:
         """Read the marks of earlier processes."""
-        start, more, marks = PREFIX, True, list[Mark]()
+        start = PREFIX
+        more = True
+        marks = list[Mark]()
         while more:
             page = await self._etcd.range(start, prefix_end(PREFIX), limit=PAGE, keys_only=True)
             marks += [mark for kv in page.kvs if (mark := _mark_of(kv.key))]
-            more, start = page.more, page.kvs[-1].key + b"\0" if page.kvs else start
+            more = page.more
+            start = page.kvs[-1].key + b"\0" if page.kvs else start
         if marks:
             self._clock.resume(marks[-1])
-        self._marks, self._read_to = marks, page.header.revision
+        self._marks = marks
+        self._read_to = page.header.revision
 
     async def _catch_up(self) -> None:
         """Read the marks that other API servers have stored since the last call, in order of revisions."""
@@ -218,17 +223,20 @@ class Journal:
         """The most recent entries that satisfy ``matches``, newest first."""
         await self._catch_up()
         entries = sorted(filter(matches, self._pending), reverse=True)
-        step, at = 16, len(self._marks)
+        step = 16
+        at = len(self._marks)
         while at > 0 and len(entries) < limit and self._marks[at - 1].revision > after:
             marks = self._marks[max(at - step, 0) : at]
             entries += reversed([entry for entry in await self._load_entries(marks) if matches(entry)])
-            step, at = step * 2, at - len(marks)
+            step = step * 2
+            at = at - len(marks)
         return sorted({entry for entry in entries if entry.revision > after}, reverse=True)[:limit]
 
     async def of(self, revisions: Sequence[int]) -> dict[int, Entry]:
         """The entries of those revisions that have one."""
         await self._catch_up()
-        by_revision, read = {entry.revision: entry for entry in self._pending}, set[int]()
+        by_revision = {entry.revision: entry for entry in self._pending}
+        read = set[int]()
         for revision in revisions:
             for at in self._batches_of(revision):
                 if revision in by_revision:

@@ -28,7 +28,8 @@ class NodeGraph:
         writes them."""
         with self._lock:
             self._follow()
-            pods, by_namespace = self._nodes.get(node, {}), defaultdict[str, set[Reference]](set)
+            pods = self._nodes.get(node, {})
+            by_namespace = defaultdict[str, set[Reference]](set)
             for key, cached in pods.items():
                 if (pod := self._pods.get(key)) is not None and not is_mirror(pod):
                     pods[key] = cached = references.of_pod(pod) if cached is None else cached

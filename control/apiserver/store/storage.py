@@ -171,7 +171,8 @@ class Storage:
     """Reads and writes objects. Raises ApiErrors for failures of the store, KeyExists and Changed for races."""
 
     def __init__(self, etcd: Client, sealer: Encryptor = NO_ENCRYPTION) -> None:
-        self._etcd, self._sealer = etcd, sealer
+        self._etcd = etcd
+        self._sealer = sealer
         self.journal = Journal(etcd)
 
     async def get(self, kind: Kind, key: str) -> Stored | None:
@@ -202,7 +203,8 @@ class Storage:
 
     async def create(self, kind: Kind, key: str, obj: "ApiObject", lease: int = 0, basis: Basis = NOTHING) -> int:
         """Write a new key; returns its revision. Raises KeyExists, Outdated."""
-        name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
+        name = key.encode()
+        value = self._sealer.seal(kind, key, await compute(encode, kind, obj))
         started_at = monotonic()
         response = await self._txn(name, 0, op_put(name, value, lease=lease), basis)
         if not response.succeeded:
@@ -217,7 +219,8 @@ class Storage:
         self, kind: Kind, key: str, obj: "ApiObject", revision: int, lease: int = 0, basis: Basis = NOTHING
     ) -> int:
         """Overwrite ``key`` if it is still at ``revision``; returns the new one. Raises Changed, Outdated."""
-        name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
+        name = key.encode()
+        value = self._sealer.seal(kind, key, await compute(encode, kind, obj))
         started_at = monotonic()
         response = await self._txn(name, revision, op_put(name, value, lease=lease), basis)
         written = await self._check_txn(kind, response, revision)
@@ -229,7 +232,8 @@ class Storage:
 
         Raises Changed, Outdated.
         """
-        name, started_at = key.encode(), monotonic()
+        name = key.encode()
+        started_at = monotonic()
         written = await self._check_txn(kind, await self._txn(name, revision, op_delete(name), basis), revision)
         self.journal.note(kind, key, written, "delete", monotonic() - started_at)
         return written

@@ -15,7 +15,8 @@ from knarr.protos.k8s import apiextensions_v1_pb2 as apiextensions
 if TYPE_CHECKING:
     from knarr.protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook, WebhookClientConfig
 
-REVIEW, BETA_REVIEW = "admission.k8s.io/v1", "admission.k8s.io/v1beta1"
+REVIEW = "admission.k8s.io/v1"
+BETA_REVIEW = "admission.k8s.io/v1beta1"
 RESPONSE_BYTES_MAX = 16 << 20
 RESPONSE_FIELDS = {"allowed": bool, "status": dict, "patch": str, "warnings": list, "auditAnnotations": dict}
 

@@ -44,8 +44,10 @@ class Host:
     """``engine_socket``: the Docker engine, if there is one. ``port_report``: the port forwarder's, without root."""
 
     def __init__(self, engine_socket: Path | None = None, port_report: Path | None = None) -> None:
-        self._socket, self._port_report = engine_socket, port_report
-        self._key, self._key_permissions = b"", (0, 0, 0)
+        self._socket = engine_socket
+        self._port_report = port_report
+        self._key = b""
+        self._key_permissions = (0, 0, 0)
 
     def publish_key(self) -> None:
         """Write the key for those who may open the engine's socket now. Replace it if these users have changed."""
@@ -54,7 +56,8 @@ class Host:
         try:
             permissions = owner, group, mode = _key_permissions(self._socket)
             if not self._key or permissions != self._key_permissions:
-                self._key, self._key_permissions = secrets.token_bytes(32), permissions
+                self._key = secrets.token_bytes(32)
+                self._key_permissions = permissions
             with replacing(key_file(self._socket), 0o600, durable=False) as file:
                 os.fchown(file.fileno(), owner, group)
                 os.fchmod(file.fileno(), mode)
@@ -107,7 +110,8 @@ class Host:
         """The body and the media type of the engine's response. Raises NotFound, Unavailable."""
         import aiohttp
 
-        connector, timeout = aiohttp.UnixConnector(str(self._socket)), aiohttp.ClientTimeout(ENGINE_TIMEOUT_S)
+        connector = aiohttp.UnixConnector(str(self._socket))
+        timeout = aiohttp.ClientTimeout(ENGINE_TIMEOUT_S)
         body = bytearray()
         try:
             async with (
@@ -191,7 +195,8 @@ def summarize_volume(volume: dict[str, Any], containers: list[dict[str, Any]]) -
 
 def demultiplex(stream: bytes) -> bytes:
     """The payloads of Docker's frames. Each has a header of 8 bytes that ends with its length. Pure."""
-    payloads, start = [], 0
+    payloads = []
+    start = 0
     while start < len(stream):
         end = start + 8 + int.from_bytes(stream[start + 4 : start + 8])
         payloads.append(stream[start + 8 : end])

@@ -96,7 +96,8 @@ class WebUI:
     ) -> None:
         """``listen`` is ``host:port``; port 0 picks a free one. ``gateway`` creates the HTTP API for signed-in users.
         ``store`` keeps the port and the sessions, under the name of this API ``server``; None keeps nothing."""
-        self._store, self._key = store, STORED + server.encode()
+        self._store = store
+        self._key = STORED + server.encode()
         address, _, port = listen.rpartition(":")
         self._address, self._port = address, int(port)
         self._host = host or Host()
@@ -209,7 +210,8 @@ class WebUI:
             raise errors.MethodNotAllowed("use POST to sign in and DELETE to sign out")
         if request.headers.get("Origin", "") not in ("", f"http://{request.host}"):
             raise errors.Forbidden("another website sent this request")
-        secret, owner = await request.text(), await asyncio.to_thread(_owner, request)
+        secret = await request.text()
+        owner = await asyncio.to_thread(_owner, request)
         invitation = self._sessions.find_invitation(secret)
         if invitation is not None and invitation.owner not in (None, owner):
             raise errors.Forbidden("this URL was issued for the browser of another user on this host")

@@ -43,11 +43,14 @@ class AsyncTransport:
     """
 
     def __init__(self, login: Login, connect_s: float | None = None) -> None:
-        self._credentials, self.server, self._connect_s = Credentials(login), login.server, connect_s
+        self._credentials = Credentials(login)
+        self.server = login.server
+        self._connect_s = connect_s
         self._session: aiohttp.ClientSession | None = None
         self._proxy: Proxy | None = None
         self._old_sessions: list[aiohttp.ClientSession] = []
-        self._written_at, self._check_at = 0, 0.0
+        self._written_at = 0
+        self._check_at = 0.0
         self._opening = asyncio.Lock()
 
     async def request(self, call: Call, timeout_s: float | None) -> Reply:
@@ -60,7 +63,8 @@ class AsyncTransport:
         finally:
             response.release()
         headers = response.headers
-        warnings, retry_after = headers.getall("Warning", []), headers.get("Retry-After", "")
+        warnings = headers.getall("Warning", [])
+        retry_after = headers.get("Retry-After", "")
         return Reply(response.status, headers.get("Content-Type", ""), body, warnings, retry_after)
 
     async def pause(self, time_s: float) -> None:
@@ -138,7 +142,8 @@ class AsyncTransport:
                 self._old_sessions.append(self._session)
                 self._session = None
             if self._session is None:
-                self._written_at, self._check_at = self._credentials.written_at(), time.monotonic() + CHECK_S
+                self._written_at = self._credentials.written_at()
+                self._check_at = time.monotonic() + CHECK_S
                 is_tls = self.server.startswith("https:")
                 context = await asyncio.to_thread(self._credentials.context) if is_tls else True
                 if proxy := proxy_for(self._credentials.login):
@@ -146,7 +151,8 @@ class AsyncTransport:
                 else:
                     connector = aiohttp.TCPConnector(limit=0, ssl=context)
                 # With trust_env, aiohttp would send the logins in ~/.netrc to the server.
-                self._session, self._proxy = aiohttp.ClientSession(connector=connector), proxy
+                self._session = aiohttp.ClientSession(connector=connector)
+                self._proxy = proxy
             return self._session
 
 
@@ -154,7 +160,9 @@ class _Socket:
     """An async context manager of a WebSocket."""
 
     def __init__(self, transport: AsyncTransport, target: str, options: dict[str, Any]) -> None:
-        self._transport, self._target, self._options = transport, target, options
+        self._transport = transport
+        self._target = target
+        self._options = options
 
     async def __aenter__(self) -> aiohttp.ClientWebSocketResponse:
         self._socket = await self._transport.open_socket(self._target, self._options)
@@ -178,7 +186,9 @@ class Body:
     """A streamed response body."""
 
     def __init__(self, transport: AsyncTransport, call: Call, timeout_s: float | None) -> None:
-        self._transport, self._call, self._timeout_s = transport, call, timeout_s
+        self._transport = transport
+        self._call = call
+        self._timeout_s = timeout_s
         self._response: aiohttp.ClientResponse | None = None
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:

@@ -16,7 +16,9 @@ class BlockingTransport:
     """Opens a connection per request. ``connect_s`` is the connect timeout; if None, the request timeout applies."""
 
     def __init__(self, login: Login, connect_s: float | None = None) -> None:
-        self._credentials, self.server, self._connect_s = Credentials(login), login.server, connect_s
+        self._credentials = Credentials(login)
+        self.server = login.server
+        self._connect_s = connect_s
 
     async def request(self, call: Call, timeout_s: float | None) -> Reply:
         """Send a request and return the whole response. Raises ApiError."""
@@ -28,7 +30,8 @@ class BlockingTransport:
         finally:
             connection.close()
         headers = response.headers
-        warnings, retry_after = headers.get_all("Warning", []), headers.get("Retry-After", "")
+        warnings = headers.get_all("Warning", [])
+        retry_after = headers.get("Retry-After", "")
         return Reply(response.status, headers.get("Content-Type", ""), body, warnings, retry_after)
 
     async def pause(self, time_s: float) -> None:
@@ -99,7 +102,9 @@ class Body:
     """A streamed response body."""
 
     def __init__(self, transport: BlockingTransport, call: Call, timeout_s: float | None) -> None:
-        self._transport, self._call, self._timeout_s = transport, call, timeout_s
+        self._transport = transport
+        self._call = call
+        self._timeout_s = timeout_s
         self._connection: HTTPConnection | None = None
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:

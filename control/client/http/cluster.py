@@ -54,7 +54,9 @@ PROPAGATION = {
 NO_SUCH_RESOURCE = "the server could not find the requested resource"
 """Kubernetes' message for a path that it does not serve. Code and reason are those of a missing object."""
 INITIAL_END = "k8s.io/initial-events-end"
-PODS, ACCOUNTS, DEFINITIONS = by_name("pods"), by_name("serviceaccounts"), by_name("customresourcedefinitions")
+PODS = by_name("pods")
+ACCOUNTS = by_name("serviceaccounts")
+DEFINITIONS = by_name("customresourcedefinitions")
 RETRIES_MAX = 10
 """The maximum number of retries when the server sends Retry-After, as in client-go."""
 SHORT_WATCH_S = 1.0
@@ -178,7 +180,8 @@ class HttpCluster:
     ) -> pb.DeleteResponse:
         """Delete an object. The server responds with the object, or with a Status that identifies it."""
         kind = _kind(request.type)
-        path, body = object_path(kind, request.namespace, request.name), _options(request.options, kind)
+        path = object_path(kind, request.namespace, request.name)
+        body = _options(request.options, kind)
         reply = await self._request(
             Call("DELETE", path, (), body, accept=_accept_header(kind), metadata=metadata), timeout
         )
@@ -195,7 +198,8 @@ class HttpCluster:
         """Delete the selected objects."""
         kind = _kind(request.type)
         query = _non_empty(labelSelector=request.label_selector, fieldSelector=request.field_selector)
-        path, body = collection_path(kind, request.namespace), _options(request.options, kind)
+        path = collection_path(kind, request.namespace)
+        body = _options(request.options, kind)
         reply = await self._request(
             Call("DELETE", path, query, body, accept=_accept_header(kind), metadata=metadata), timeout
         )
@@ -349,7 +353,8 @@ class ResponseStream:
     """A streaming response, like grpcio's: an async iterator that can be canceled."""
 
     def __init__(self, body: "ResponseBody", messages: AsyncIterator[Any]) -> None:
-        self._body, self._messages = body, messages
+        self._body = body
+        self._messages = messages
 
     def __aiter__(self) -> AsyncIterator[Any]:
         return self._messages
@@ -428,7 +433,8 @@ def _list(reply: Reply, kind: Kind) -> pb.ListResponse:
         paging = (metadata.get("resourceVersion"), metadata.get("continue"), metadata.get("remainingItemCount"))
     else:
         page = reply.message(kind.list_message)
-        items, metadata = page.items, page.metadata
+        items = page.items
+        metadata = page.metadata
         paging = (metadata.resourceVersion, getattr(metadata, "continue"), metadata.remainingItemCount)
     version, token, remaining = paging
     return pb.ListResponse(
@@ -464,7 +470,8 @@ async def _events_of(body: ResponseBody, kind: Kind) -> AsyncIterator[pb.WatchEv
 
 
 def _event(event: dict[str, Any], kind: Kind) -> pb.WatchEvent:
-    type_, data = event["type"], event["object"]
+    type_ = event["type"]
+    data = event["object"]
     if type_ == "ERROR":
         raise from_status(from_json(data, Status, unknown=[]))
     metadata = data.get("metadata") or {}

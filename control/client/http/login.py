@@ -82,7 +82,8 @@ class Login:
 def login_of(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> Login:
     """The login that the entries of a cluster and a user in the kubeconfig ``path`` describe. Raises ValueError."""
     _validate(cluster, user)
-    token_file, cert = user.get("tokenFile"), pem_file(path, user, "client-certificate")
+    token_file = user.get("tokenFile")
+    cert = pem_file(path, user, "client-certificate")
     has_credential = any(user.get(name) for name in ("token", "tokenFile", "username", *CERTIFICATE_KEYS))
     extensions = {entry.get("name"): entry.get("extension") for entry in cluster.get("extensions") or ()}
     return Login(
@@ -192,7 +193,8 @@ class Credentials:
 
     def forget(self) -> bool:
         """Discard the plugin's credential, because the server rejected it. Returns whether there was one."""
-        had, self._issued = self._issued is not None, None
+        had = self._issued is not None
+        self._issued = None
         return had
 
     def _credential(self, plugin: Mapping[str, Any]) -> dict[str, Any]:

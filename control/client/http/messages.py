@@ -14,7 +14,8 @@ from knarr.protos.k8s.meta_v1_pb2 import Status
 from knarr.protos.k8s.runtime_pb2 import Unknown
 from knarr.rpc.blocking_client import CallFailed
 
-JSON, PROTOBUF = "application/json", "application/vnd.kubernetes.protobuf"
+JSON = "application/json"
+PROTOBUF = "application/vnd.kubernetes.protobuf"
 CHUNK_BYTES = 64 << 10
 
 
@@ -120,7 +121,8 @@ def connection_error(server: str, err: Exception, is_unsent: bool = False, secre
     """
     from knarr.formats.redaction import redact
 
-    server, cause = redact(server), redact(str(getattr(err, "strerror", "") or err), secrets)
+    server = redact(server)
+    cause = redact(str(getattr(err, "strerror", "") or err), secrets)
     if isinstance(err, TimeoutError) and not is_unsent:
         return Timeout(f"the apiserver at {server} did not respond in time; a write may have happened")
     return Unreachable(f"the apiserver at {server} cannot be reached: {cause}", is_unsent)

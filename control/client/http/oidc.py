@@ -46,7 +46,8 @@ class OidcProvider:
             return self._config["id-token"]
 
     def _renew(self) -> dict[str, str]:
-        config, issuer = self._config, self._config["idp-issuer-url"].rstrip("/")
+        config = self._config
+        issuer = self._config["idp-issuer-url"].rstrip("/")
         try:
             data = b64decode(config.get("idp-certificate-authority-data", "")).decode() or None
             tls = default_context(config.get("idp-certificate-authority"), data)

@@ -114,7 +114,8 @@ class _WithHeaders:
     """Opens WebSockets with additional headers."""
 
     def __init__(self, transport: "AsyncTransport", metadata: Sequence[tuple[str, str]]) -> None:
-        self._transport, self._metadata = transport, metadata
+        self._transport = transport
+        self._metadata = metadata
 
     def ws_connect(self, url: str, **options: Any) -> "AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]":
         """See aiohttp's ClientSession."""

@@ -22,7 +22,8 @@ class JoinTokenController(Controller):
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self._secrets, self._infos = env.informer(core.Secret), env.informer(core.ConfigMap)
+        self._secrets = env.informer(core.Secret)
+        self._infos = env.informer(core.ConfigMap)
         self._secrets.add_handler(self._on_change)
         self._infos.add_handler(self._on_change)
 

@@ -26,7 +26,8 @@ class CertificateController(Controller):
     def __init__(self, env: Environment, ca: Path, key: Path) -> None:
         super().__init__(env)
         self._files = ca, key
-        self._requests, self._nodes = env.informer(certificates.CertificateSigningRequest), env.informer(core.Node)
+        self._requests = env.informer(certificates.CertificateSigningRequest)
+        self._nodes = env.informer(core.Node)
         self._services = env.informer(core.Service)
         self._requests.add_handler(self.enqueue_object)
 

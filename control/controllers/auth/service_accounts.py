@@ -13,7 +13,9 @@ from knarr.control.client.informer import latest
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.protos.k8s import core_v1_pb2 as core
 
-ACCOUNT, ROOT_CA, KEY = "default", "kube-root-ca.crt", "ca.crt"
+ACCOUNT = "default"
+ROOT_CA = "kube-root-ca.crt"
+KEY = "ca.crt"
 
 
 class AccountController(Controller):

@@ -47,9 +47,11 @@ def decide(
 
     ``values`` holds the custom and external metrics, by their index in the autoscaler's spec.
     """
-    spec, replicas = autoscaler.spec, scale.spec.replicas
+    spec = autoscaler.spec
+    replicas = scale.spec.replicas
     status: autoscaling.HorizontalPodAutoscalerStatus = meta.copy_of(autoscaler.status)
-    status.observedGeneration, status.currentReplicas = autoscaler.metadata.generation, scale.status.replicas
+    status.observedGeneration = autoscaler.metadata.generation
+    status.currentReplicas = scale.status.replicas
     _set_condition(
         status,
         "AbleToScale",
@@ -154,7 +156,8 @@ class AutoscalerController(Controller):
         self, autoscaler: autoscaling.HorizontalPodAutoscaler, kind: type, scale: Scale
     ) -> autoscaling.HorizontalPodAutoscalerStatus:
         """Scale the target if necessary. Returns the status to report."""
-        namespace, selector = autoscaler.metadata.namespace, parse_labels(scale.status.selector)
+        namespace = autoscaler.metadata.namespace
+        selector = parse_labels(scale.status.selector)
         pods = list_selected(self.env.informer(core.Pod), namespace, selector)
         usage = {
             pod_metrics.metadata.name: pod_metrics
@@ -165,7 +168,8 @@ class AutoscalerController(Controller):
             for index, metric in enumerate(autoscaler.spec.metrics)
             if metric.type in ADAPTER_METRIC_TYPES
         }
-        now, before = self.env.now(), scale.spec.replicas
+        now = self.env.now()
+        before = scale.spec.replicas
         # The current number counts as a first proposal, so that a new leader keeps it for the stabilization window.
         history = self._histories.setdefault(meta.key(autoscaler), History([(now, before)]))
         history.forget(now)

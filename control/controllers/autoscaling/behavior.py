@@ -76,7 +76,8 @@ def _stabilize(
     behavior: autoscaling.HorizontalPodAutoscalerBehavior, replicas: int, proposed: int, history: History, now: float
 ) -> int:
     """The number nearest to ``proposed`` that every proposal within the stabilization windows allows."""
-    up, down = behavior.scaleUp, behavior.scaleDown
+    up = behavior.scaleUp
+    down = behavior.scaleDown
     down_s = down.stabilizationWindowSeconds if down.HasField("stabilizationWindowSeconds") else DOWN_WINDOW_S
     lowest = min([proposed, *(number for at, number in history.proposals if now - at < up.stabilizationWindowSeconds)])
     highest = max([proposed, *(number for at, number in history.proposals if now - at < down_s)])

@@ -15,7 +15,8 @@ from knarr.control.client import Client, errors
 from knarr.control.controllers.autoscaling.replica_calculator import MetricUnavailable, Values
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 
-CUSTOM, EXTERNAL = "custom.metrics.k8s.io", "external.metrics.k8s.io"
+CUSTOM = "custom.metrics.k8s.io"
+EXTERNAL = "external.metrics.k8s.io"
 ADAPTER_METRIC_TYPES = ("Pods", "Object", "External")
 """The metric types that come from these APIs."""
 
@@ -24,7 +25,8 @@ async def read_values(
     client: Client, namespace: str, metric: autoscaling.MetricSpec, pods: str
 ) -> Values | MetricUnavailable:
     """The values of a custom or external metric, or the error if there are none. ``pods``: the workload's selector."""
-    reason, group = f"FailedGet{metric.type}Metric", EXTERNAL if metric.type == "External" else CUSTOM
+    reason = f"FailedGet{metric.type}Metric"
+    group = EXTERNAL if metric.type == "External" else CUSTOM
     try:
         served = await client.read_elsewhere(f"/apis/{group}")
     except errors.NotFound:
@@ -54,7 +56,9 @@ def metric_path(metric: autoscaling.MetricSpec, namespace: str, pods: str) -> st
         source = metric.object
     else:
         source = metric.pods
-    name, series, root = quote(source.metric.name, safe=""), str(from_message(source.metric.selector)), "namespaces"
+    name = quote(source.metric.name, safe="")
+    series = str(from_message(source.metric.selector))
+    root = "namespaces"
     if metric.type == "External":
         return _with_query(f"{root}/{namespace}/{name}", labelSelector=series)
     if metric.type == "Pods":

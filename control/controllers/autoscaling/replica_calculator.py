@@ -76,7 +76,8 @@ def propose(
 
     ``values`` is only needed for custom and external metrics, that is, types other than (Container)Resource.
     """
-    active, target = [pod for pod in pods if is_active(pod)], _source_of(metric, metric).target
+    active = [pod for pod in pods if is_active(pod)]
+    target = _source_of(metric, metric).target
     if not any(target.HasField(name) for name in TARGETS[metric.type]):
         raise MetricUnavailable(
             f"FailedGet{metric.type}Metric", f"its target has no {' or '.join(TARGETS[metric.type])}"
@@ -102,13 +103,17 @@ def _loads(
     known: list[Load] = []
     starting: list[Load] = []
     missing: list[Load] = []
-    source, only = _source_of(metric, metric), metric.containerResource.container
+    source = _source_of(metric, metric)
+    only = metric.containerResource.container
     for pod in pods:
-        name, is_early = pod.metadata.name, pod.status.phase == "Pending"
+        name = pod.metadata.name
+        is_early = pod.status.phase == "Pending"
         if metric.type == "Pods":
-            used, load = values.get(name), _amount(source.target)
+            used = values.get(name)
+            load = _amount(source.target)
         else:
-            measured, load = usage.get(name), _load(pod, source.name, source.target, only)
+            measured = usage.get(name)
+            load = _load(pod, source.name, source.target, only)
             used = None if measured is None else _resource_usage(measured, source.name, only)
             is_early = is_early or bool(measured and source.name == "cpu" and _is_starting(pod, measured, now))
         if is_early:
@@ -188,7 +193,8 @@ def _is_starting(pod: core.Pod, measured: PodMetrics, now: float) -> bool:
     ready = meta.find_condition(pod.status.conditions, "Ready")
     if ready is None or not pod.status.HasField("startTime"):
         return True
-    started, changed = pod.status.startTime.seconds, ready.lastTransitionTime.seconds
+    started = pod.status.startTime.seconds
+    changed = ready.lastTransitionTime.seconds
     if now - started < INITIALIZATION_S:
         return ready.status != "True" or measured.timestamp.seconds < changed + measured.window.duration / 10**9
     return ready.status != "True" and changed - started < FIRST_READINESS_S
@@ -227,8 +233,10 @@ def _ratio(loads: Iterable[Load]) -> Fraction:
 
 def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscaling.MetricStatus:
     """The pods' average usage."""
-    used, status = sum((load.used for load in known), Fraction(0)), autoscaling.MetricStatus(type=metric.type)
-    source, reported = _source_of(metric, metric), _source_of(metric, status)
+    used = sum((load.used for load in known), Fraction(0))
+    status = autoscaling.MetricStatus(type=metric.type)
+    source = _source_of(metric, metric)
+    reported = _source_of(metric, status)
     reported.current.averageValue.string = _format_milli(used / len(known))
     if metric.type == "Pods":
         reported.metric.CopyFrom(source.metric)
@@ -254,7 +262,8 @@ def _name(metric: autoscaling.MetricSpec) -> str:
 
 def _title(metric: autoscaling.MetricSpec) -> str:
     """The metric as it is named in Kubernetes' messages."""
-    name, source = _name(metric), _source_of(metric, metric)
+    name = _name(metric)
+    source = _source_of(metric, metric)
     if metric.type == "Object":
         return f"{source.describedObject.kind} metric {name}"
     if metric.type in ("Pods", "External"):

@@ -86,7 +86,9 @@ def can_finalize(owner: ApiObject, blocking: Callable[[ApiObject], Iterable[ApiO
     has to happen first.
     """
     uid = owner.metadata.uid
-    seen, pending, on_cycle = {uid}, list(blocking(owner)), False
+    seen = {uid}
+    pending = list(blocking(owner))
+    on_cycle = False
     if not pending:
         return True
     while pending:
@@ -121,7 +123,8 @@ class GarbageCollector(Controller):
         """Track a custom kind as its CRD is created, updated and deleted. Only the preferred version is watched."""
         definition = new if new is not None else old
         assert definition is not None
-        name, kinds = definition.metadata.name, kinds_of(new) if new is not None else ()
+        name = definition.metadata.name
+        kinds = kinds_of(new) if new is not None else ()
         define(name, kinds)
         before = self.kinds.get(name)
         if before is not None and before.custom is None:
@@ -255,7 +258,9 @@ class GarbageCollector(Controller):
 
     async def _delete(self, kind: Kind, obj: ApiObject, propagation: str) -> None:
         """Delete a dependent, unless its owners have changed. Raises Conflict if it changes meanwhile."""
-        name, namespace, uid = obj.metadata.name, obj.metadata.namespace, obj.metadata.uid
+        name = obj.metadata.name
+        namespace = obj.metadata.namespace
+        uid = obj.metadata.uid
         delete = partial(self.client.delete, kind.message, name, namespace=namespace, propagation=propagation, uid=uid)
         # Each kind has its own watch, so the caches can show that an owner is gone before they show that it has
         # orphaned its dependents.

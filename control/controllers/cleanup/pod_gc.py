@@ -82,7 +82,8 @@ class PodGCController(Controller):
     def __init__(self, env: Environment, quarantine_s: float = QUARANTINE_S) -> None:
         super().__init__(env)
         self.quarantine_s = quarantine_s
-        self.pods, self.nodes = env.informer(core.Pod), env.informer(core.Node)
+        self.pods = env.informer(core.Pod)
+        self.nodes = env.informer(core.Node)
         self._missing_since: dict[str, float] = {}
         self.nodes.add_handler(self._node_changed)
         self.pods.add_handler(self._pod_changed)
@@ -106,7 +107,9 @@ class PodGCController(Controller):
 
     async def sync(self, key: str) -> None:
         """Check all pods once."""
-        pods, nodes, now = self.pods.list(), {node.metadata.name for node in self.nodes.list()}, self.env.now()
+        pods = self.pods.list()
+        nodes = {node.metadata.name for node in self.nodes.list()}
+        now = self.env.now()
         absent = {pod.spec.nodeName for pod in pods if pod.spec.nodeName} - nodes
         self._missing_since = {name: self._missing_since.get(name, now) for name in absent}
         missing = {name for name, since in self._missing_since.items() if now - since >= self.quarantine_s}

@@ -19,7 +19,8 @@ def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> Reso
     """The claim that a pod gets from a template. ``name`` is the name of the claim in the pod's spec. Pure."""
     claim = ResourceClaim()
     claim.metadata.CopyFrom(template.spec.metadata)
-    claim.metadata.generateName, claim.metadata.namespace = f"{pod.metadata.name}-{name}-", pod.metadata.namespace
+    claim.metadata.generateName = f"{pod.metadata.name}-{name}-"
+    claim.metadata.namespace = pod.metadata.namespace
     claim.metadata.annotations[devices.POD_CLAIM] = name
     claim.metadata.ownerReferences.add(
         apiVersion="v1", kind="Pod", name=pod.metadata.name, uid=pod.metadata.uid, controller=True,

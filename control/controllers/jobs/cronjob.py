@@ -24,7 +24,8 @@ class CronJobController(Controller):
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self.owners, self.jobs = env.informer(batch.CronJob), env.informer(batch.Job)
+        self.owners = env.informer(batch.CronJob)
+        self.jobs = env.informer(batch.Job)
         self._deleted: deque[str] = deque(maxlen=DELETED_MAX)
         """The uids of the jobs that this controller deleted last. They are not reported as missing."""
         self.owners.add_handler(self.enqueue_object)

@@ -63,7 +63,8 @@ def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, delet
     active = [job for job in jobs if not finished_condition(job) and MANUAL not in job.metadata.annotations]
     delete = [*_surplus(jobs, "Complete", owner.spec.successfulJobsHistoryLimit)]
     delete += _surplus(jobs, "Failed", owner.spec.failedJobsHistoryLimit)
-    status, events = _status(owner, jobs, active), [*_job_events(owner, jobs, deleted)]
+    status = _status(owner, jobs, active)
+    events = [*_job_events(owner, jobs, deleted)]
     if meta.is_deleting(owner):
         return Actions(delete, None, status, events)
     schedule, warnings = _schedule(owner.spec, now)
@@ -74,7 +75,8 @@ def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, delet
     if due is not None and any(job.metadata.name == _job_name(owner, due) for job in jobs):
         status.lastScheduleTime.seconds, due = due, None  # the cached CronJob does not show this run yet
     if due is not None and active and owner.spec.concurrencyPolicy == "Forbid":
-        due, due_events = None, [ALREADY_ACTIVE]
+        due = None
+        due_events = [ALREADY_ACTIVE]
     if due is not None:
         delete += active if owner.spec.concurrencyPolicy == "Replace" else []
         status.lastScheduleTime.seconds = due
@@ -88,7 +90,9 @@ def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None
 
     Validation does not rule these out: the controller's host may lack a time zone, and an API server keeps old objects.
     """
-    text, zone, warnings = spec.schedule, spec.timeZone, []
+    text = spec.schedule
+    zone = spec.timeZone
+    warnings = []
     try:
         if zone:
             cron.zone_of(zone)
@@ -98,7 +102,9 @@ def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None
         return None, []
     if prefix := ZONE_PREFIX.match(text):
         message = f'CRON_TZ or TZ used in schedule "{text}" is not officially supported; use spec.timeZone instead'
-        text, zone, warnings = text[prefix.end() :], prefix[1], [Event("Warning", "UnsupportedSchedule", message)]
+        text = text[prefix.end() :]
+        zone = prefix[1]
+        warnings = [Event("Warning", "UnsupportedSchedule", message)]
     try:
         schedule = cron.parse(text, zone)
     except cron.CronError as err:
@@ -157,7 +163,9 @@ def _job_events(owner: batch.CronJob, jobs: Iterable[batch.Job], deleted: Contai
     """Events for the differences between the jobs and the list of active jobs in the status."""
     active = {reference.uid: reference.name for reference in owner.status.active}
     for job in jobs:
-        name, annotations, condition = job.metadata.name, job.metadata.annotations, finished_condition(job)
+        name = job.metadata.name
+        annotations = job.metadata.annotations
+        condition = finished_condition(job)
         if active.pop(job.metadata.uid, None) is not None:
             if condition:
                 yield Event("Normal", "SawCompletedJob", f"Saw completed job: {name}, condition: {condition}")
@@ -173,7 +181,9 @@ def _status(owner: batch.CronJob, jobs: Iterable[batch.Job], active: Iterable[ba
     status.CopyFrom(owner.status)
     del status.active[:]
     for job in active:
-        name, namespace, uid = job.metadata.name, job.metadata.namespace, job.metadata.uid
+        name = job.metadata.name
+        namespace = job.metadata.namespace
+        uid = job.metadata.uid
         status.active.append(
             core.ObjectReference(kind="Job", apiVersion="batch/v1", name=name, namespace=namespace, uid=uid)
         )

@@ -98,7 +98,8 @@ def successor_annotations(job: batch.Job, failed: core.Pod | None) -> dict[str, 
     failures, ignored = (_count(failed, name) if failed is not None else 0 for name in (FAILURES, IGNORED_FAILURES))
     if failed is not None:
         counts = match_failure_policy(job, failed).counts
-        failures, ignored = failures + counts, ignored + (not counts)
+        failures = failures + counts
+        ignored = ignored + (not counts)
     return {FAILURES: str(failures), **({IGNORED_FAILURES: str(ignored)} if ignored else {})}
 
 

@@ -93,7 +93,8 @@ class OrphanedPodController(Controller):
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self.pods, self.jobs = env.informer(core.Pod), env.informer(batch.Job)
+        self.pods = env.informer(core.Pod)
+        self.jobs = env.informer(batch.Job)
         self.pods.add_handler(self._pod_changed)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:

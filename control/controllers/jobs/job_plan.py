@@ -277,7 +277,8 @@ def new_pod(job: batch.Job, index: int | None = None, predecessor: core.Pod | No
 
 def _status(job: batch.Job, tally: Tally, verdict: Verdict | None, settled: bool, now: float) -> batch.JobStatus:
     status: batch.JobStatus = meta.copy_of(job.status)
-    status.active, status.terminating = len(tally.active), len(tally.ending)
+    status.active = len(tally.active)
+    status.terminating = len(tally.ending)
     status.ready = sum(map(meta.pod_is_ready, tally.active))
     record(job, tally, status)
     if not job.spec.suspend and not status.HasField("startTime"):

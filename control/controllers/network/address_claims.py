@@ -15,7 +15,8 @@ from knarr.protos.k8s.networking_v1_pb2 import IPAddress
 
 log = logging.getLogger(__name__)
 
-MANAGED_BY_LABEL, CONTROLLER_NAME = "ipaddress.kubernetes.io/managed-by", "load-balancer-controller"
+MANAGED_BY_LABEL = "ipaddress.kubernetes.io/managed-by"
+CONTROLLER_NAME = "load-balancer-controller"
 GRACE_S = 60.0
 """How long a service may have a claim on an address that its status does not show, seconds."""
 

@@ -41,8 +41,10 @@ def _subset(service: core.Service, ports: Ports, pods: list[core.Pod]) -> core.E
             address.nodeName = pod.spec.nodeName
         if pod.spec.hostname and pod.spec.subdomain == service.metadata.name:
             address.hostname = pod.spec.hostname
-        address.targetRef.kind, address.targetRef.namespace = "Pod", pod.metadata.namespace
-        address.targetRef.name, address.targetRef.uid = pod.metadata.name, pod.metadata.uid
+        address.targetRef.kind = "Pod"
+        address.targetRef.namespace = pod.metadata.namespace
+        address.targetRef.name = pod.metadata.name
+        address.targetRef.uid = pod.metadata.uid
     for name, protocol, number, app in ports:
         port = subset.ports.add(port=number, protocol=protocol)
         if name:
@@ -89,7 +91,8 @@ class EndpointsController(Controller):
 
     async def sync(self, key: str) -> None:
         """Bring the Endpoints of service ``key`` up to date."""
-        service, current = self.services.get(key), self.endpoints.get(key)
+        service = self.services.get(key)
+        current = self.endpoints.get(key)
         if service is None:
             if current is not None and (key in self._deleted or current.metadata.labels.get(MANAGED_BY) == MANAGER):
                 await self._remove(key, current)

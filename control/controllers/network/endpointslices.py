@@ -41,7 +41,8 @@ class Plan:
 
 def endpoint_of(service: core.Service, pod: core.Pod, zone: str = "") -> discovery.Endpoint:
     """The endpoint of one pod. Terminating pods stay listed, because they may serve until they are gone."""
-    ready, terminating = meta.pod_is_ready(pod), meta.is_deleting(pod)
+    ready = meta.pod_is_ready(pod)
+    terminating = meta.is_deleting(pod)
     endpoint = discovery.Endpoint(addresses=[pod.status.podIP])
     endpoint.conditions.serving = ready
     endpoint.conditions.terminating = terminating
@@ -57,8 +58,10 @@ def endpoint_of(service: core.Service, pod: core.Pod, zone: str = "") -> discove
             endpoint.hints.forNodes.add(name=pod.spec.nodeName)
     if pod.spec.hostname and pod.spec.subdomain == service.metadata.name:
         endpoint.hostname = pod.spec.hostname
-    endpoint.targetRef.kind, endpoint.targetRef.namespace = "Pod", pod.metadata.namespace
-    endpoint.targetRef.name, endpoint.targetRef.uid = pod.metadata.name, pod.metadata.uid
+    endpoint.targetRef.kind = "Pod"
+    endpoint.targetRef.namespace = pod.metadata.namespace
+    endpoint.targetRef.name = pod.metadata.name
+    endpoint.targetRef.uid = pod.metadata.uid
     return endpoint
 
 
@@ -209,7 +212,9 @@ async def execute(client: Client, plan: Plan) -> None:
     for item in plan.update:
         await client.update(item)
     for item in plan.delete:
-        name, namespace, uid = item.metadata.name, item.metadata.namespace, item.metadata.uid
+        name = item.metadata.name
+        namespace = item.metadata.namespace
+        uid = item.metadata.uid
         try:
             await client.delete(discovery.EndpointSlice, name, namespace=namespace, uid=uid)
         except errors.NotFound:

@@ -57,7 +57,8 @@ class GatewayController(Controller):
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self._definitions, self._services = env.informer(CustomResourceDefinition), env.informer(Service)
+        self._definitions = env.informer(CustomResourceDefinition)
+        self._services = env.informer(Service)
         self._built_in: dict[str, Informer[Any]] = {
             "services": self._services,
             "secrets": env.informer(Secret),
@@ -128,15 +129,18 @@ class GatewayController(Controller):
             await self.client.create(obj)
 
     async def _sync_gateway(self, gateway: Gateway, routes: Sequence[Route], now: str) -> None:
-        service, rejection = self._services.get(gateway.service_key), None
+        service = self._services.get(gateway.service_key)
+        rejection = None
         no_service = ""
         if service is not None and not meta.is_controlled_by(service, gateway.obj):
-            service, no_service = None, "it exists and does not belong to this Gateway"
+            service = None
+            no_service = "it exists and does not belong to this Gateway"
         elif not gateway.rejected:
             try:
                 service = await self._apply_service(gateway, service)
             except (errors.Invalid, errors.Forbidden) as err:  # such as an exhausted quota
-                rejection, no_service = err, err.message
+                rejection = err
+                no_service = err.message
         entries = service.status.loadBalancer.ingress if service is not None and not gateway.rejected else ()
         addresses = [entry.ip for entry in entries if entry.ip]
         await self._write_status(gateway.obj, status.gateway_status(gateway, routes, addresses, no_service, now))
@@ -144,7 +148,8 @@ class GatewayController(Controller):
             raise rejection
 
     async def _apply_service(self, gateway: Gateway, service: Service | None) -> Service:
-        manifest, key = desired_service(gateway), gateway.service_key
+        manifest = desired_service(gateway)
+        key = gateway.service_key
         if service is None or self._applied.get(key) != (manifest, service.metadata.resourceVersion):
             namespace, name = meta.split_key(key)
             service = await self.client.patch(
@@ -163,7 +168,8 @@ class GatewayController(Controller):
         owners = {gateway.obj.metadata.uid for gateway in gateways}
         owners |= {obj.metadata.uid for obj in self.list(names.GATEWAYS) if meta.is_deleting(obj)}  # may orphan it
         for service in filter(names.is_gateway_service, self._services.list()):
-            owner, metadata = meta.controller_of(service), service.metadata
+            owner = meta.controller_of(service)
+            metadata = service.metadata
             if (
                 owner is not None
                 and owner.kind == "Gateway"

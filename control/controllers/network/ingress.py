@@ -26,8 +26,10 @@ class IngressController(Controller):
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self.ingresses, self.classes = env.informer(Ingress), env.informer(IngressClass)
-        self.services, self.secrets = env.informer(Service), env.informer(Secret)
+        self.ingresses = env.informer(Ingress)
+        self.classes = env.informer(IngressClass)
+        self.services = env.informer(Service)
+        self.secrets = env.informer(Secret)
         self.secrets.add_handler(self._secret_changed)
         self.ingresses.add_handler(self.enqueue_object)
         self.classes.add_handler(lambda old, new: self._enqueue_all())

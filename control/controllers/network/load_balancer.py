@@ -31,7 +31,8 @@ def plan_address(service: core.Service, taken: Iterable[str], network: Network) 
     """
     if service.spec.type != "LoadBalancer" or meta.is_deleting(service):
         return Assignment(None)
-    used, requested = set(taken), service.spec.loadBalancerIP
+    used = set(taken)
+    requested = service.spec.loadBalancerIP
     held = [entry.ip for entry in service.status.loadBalancer.ingress]
     if requested:
         return _assign_requested(requested, used, network)

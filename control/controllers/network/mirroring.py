@@ -57,7 +57,8 @@ def _endpoints_in(subset: core.EndpointSubset) -> Iterator[discovery.Endpoint]:
 def _slice(endpoints: core.Endpoints, family: str, ports: Iterable[core.EndpointPort]) -> discovery.EndpointSlice:
     metadata = endpoints.metadata
     endpoint_slice = discovery.EndpointSlice(addressType=family)
-    endpoint_slice.metadata.generateName, endpoint_slice.metadata.namespace = f"{metadata.name}-", metadata.namespace
+    endpoint_slice.metadata.generateName = f"{metadata.name}-"
+    endpoint_slice.metadata.namespace = metadata.namespace
     endpoint_slice.metadata.ownerReferences.append(meta.owner_reference(endpoints))
     endpoint_slice.metadata.labels.update({**metadata.labels, SERVICE_NAME: metadata.name, MANAGED_BY: MIRROR})
     endpoint_slice.metadata.annotations.update(
@@ -77,7 +78,8 @@ def _group(item: discovery.EndpointSlice) -> tuple[str, bytes]:
 
 def plan(desired: Iterable[discovery.EndpointSlice], current: Sequence[discovery.EndpointSlice]) -> Plan:
     """Plan the writes that turn the ``current`` slices into the ``desired`` ones."""
-    left, result = list(current), Plan()
+    left = list(current)
+    result = Plan()
     for item in desired:
         existing = next((candidate for candidate in left if _group(candidate) == _group(item)), None)
         if existing is None:

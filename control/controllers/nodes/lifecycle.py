@@ -157,7 +157,8 @@ class NodeController(Controller):
         self, env: Environment, grace_s: float = GRACE_S, eviction_timeout_s: float = EVICTION_TIMEOUT_S
     ) -> None:
         super().__init__(env)
-        self.grace_s, self.eviction_timeout_s = grace_s, eviction_timeout_s
+        self.grace_s = grace_s
+        self.eviction_timeout_s = eviction_timeout_s
         self.nodes = env.informer(core.Node)
         self.leases = env.informer(coordination.Lease)
         self.pods = env.informer(core.Pod)

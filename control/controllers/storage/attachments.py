@@ -64,7 +64,9 @@ def plan(
         for attachment in all_attachments
         if attachment.spec.nodeName != node
     }
-    attach, refused, attached = [], {}, []
+    attach = []
+    refused = {}
+    attached = []
     for name, volume in desired.items():
         known = on_node.get(name)
         source = volume.spec.persistentVolumeSource.csi
@@ -193,7 +195,8 @@ class AttachmentController(Controller):
 
     def _attachments_to_force_detach(self, key: str, node: core.Node | None, in_use: Iterable[str]) -> list[str]:
         """The attachments to delete although they are still mounted, because the node has been not ready too long."""
-        late, now = [], self.env.now()
+        late = []
+        now = self.env.now()
         for name in in_use:
             if node is not None and meta.condition_is(node.status.conditions, "Ready"):
                 self._overdue.pop(name, None)

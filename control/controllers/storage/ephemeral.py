@@ -15,7 +15,8 @@ def claim_for(pod: core.Pod, volume: core.Volume) -> core.PersistentVolumeClaim:
     claim.metadata.labels.update(template.metadata.labels)
     claim.metadata.annotations.update(template.metadata.annotations)
     owner = claim.metadata.ownerReferences.add(apiVersion="v1", kind="Pod", controller=True, blockOwnerDeletion=True)
-    owner.name, owner.uid = pod.metadata.name, pod.metadata.uid
+    owner.name = pod.metadata.name
+    owner.uid = pod.metadata.uid
     return claim
 
 
@@ -30,7 +31,8 @@ class EphemeralVolumeController(Controller):
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self.pods, self.claims = env.informer(core.Pod), env.informer(core.PersistentVolumeClaim)
+        self.pods = env.informer(core.Pod)
+        self.claims = env.informer(core.PersistentVolumeClaim)
         self.pods.add_handler(self._pod_changed)
         self.claims.add_handler(self._claim_changed)
 

@@ -37,7 +37,8 @@ class DaemonSetController(RevisionedOwner):
         if owner is None or meta.is_deleting(owner):
             return
         history = await self.history(owner)
-        revision_hash, now = history.present.metadata.labels[HASH_LABEL], self.env.now()
+        revision_hash = history.present.metadata.labels[HASH_LABEL]
+        now = self.env.now()
         pods = self.pods_for(owner)
         actions = reconcile(
             owner,

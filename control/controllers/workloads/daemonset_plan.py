@@ -31,7 +31,8 @@ NO_NETWORK = ("node.kubernetes.io/network-unavailable", "NoSchedule")
 BURST = 250
 """The maximum number of pods created, and of pods deleted, in one sync."""
 
-BACKOFF_S, BACKOFF_MAX_S = 1.0, 900.0
+BACKOFF_S = 1.0
+BACKOFF_MAX_S = 900.0
 
 
 @dataclass(frozen=True)
@@ -142,7 +143,8 @@ def assess_nodes(owner: apps.DaemonSet, nodes: Iterable[core.Node], owned: Itera
 
 
 def _assess_node(example: core.Pod, node: core.Node) -> DaemonNode:
-    name, requested = node.metadata.name, example.spec.nodeName
+    name = node.metadata.name
+    requested = example.spec.nodeName
     if requested not in ("", name) or not required_fits(example, node.metadata.labels, name):
         return DaemonNode(name, should_run=False, may_continue=False)
     refused = untolerated(node.spec.taints, example.spec.tolerations, ("NoSchedule", "NoExecute"))

@@ -111,7 +111,8 @@ class DeploymentController(Controller):
 
     async def _scale(self, deployment: apps.Deployment, rs: apps.ReplicaSet, replicas: int) -> None:
         changed: apps.ReplicaSet = meta.copy_of(rs)
-        before, changed.spec.replicas = rs.spec.replicas, replicas
+        before = rs.spec.replicas
+        changed.spec.replicas = replicas
         changed.metadata.annotations.update(size_annotations(deployment))
         await self.client.update(changed)
         if replicas == before:

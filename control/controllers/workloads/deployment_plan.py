@@ -33,7 +33,9 @@ FAILURE = "ReplicaFailure"
 DEADLINE_S = 600
 NO_DEADLINE = 2**31 - 1
 NAME_MAX = 253
-PROGRESSING, PAUSED, TIMED_OUT = "Progressing", "DeploymentPaused", "ProgressDeadlineExceeded"
+PROGRESSING = "Progressing"
+PAUSED = "DeploymentPaused"
+TIMED_OUT = "ProgressDeadlineExceeded"
 HISTORY_LIMIT = 10
 DEFAULT_LIMIT = IntOrString(type=1, strVal="25%")
 
@@ -269,7 +271,8 @@ def _scale_down_old(
             continue
         broken = min(max(rs.spec.replicas - rs.status.availableReplicas, 0), max(budget, 0))
         healthy = min(rs.spec.replicas - broken, max(spare, 0), max(budget - broken, 0))
-        budget, spare = budget - broken - healthy, spare - healthy
+        budget = budget - broken - healthy
+        spare = spare - healthy
         if broken or healthy:
             yield rs, rs.spec.replicas - broken - healthy
 

@@ -17,7 +17,8 @@ def proportional_sizes(active: Sequence[apps.ReplicaSet], size: int) -> list[int
     """
     sizes = [rs.spec.replicas for rs in active]
     total = sum(sizes)
-    remaining, is_growing = size - total, size > total
+    remaining = size - total
+    is_growing = size > total
     order = sorted(range(len(active)), key=lambda index: (-sizes[index], -index if is_growing else index))
     for index in order:
         if not remaining:

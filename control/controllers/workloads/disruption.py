@@ -145,7 +145,8 @@ class DisruptionController(Controller):
             if owner is None:
                 break
             replicas = owner.spec.replicas if owner.spec.HasField("replicas") else 1
-            scale, controlled = Scale(owner.metadata.uid, replicas), owner
+            scale = Scale(owner.metadata.uid, replicas)
+            controlled = owner
         if scale is None and reference is not None:
             raise NoScaleError(
                 f"{reference.kind} {reference.name}, which controls {pod.metadata.name}, has no replicas"

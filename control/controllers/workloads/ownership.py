@@ -36,7 +36,8 @@ def claim(owner: Owner, pods: Iterable[core.Pod]) -> Claim:
     adopt: list[core.Pod] = []
     release: list[core.Pod] = []
     for pod in pods:
-        controller, matches = meta.controller_of(pod), selector.matches(pod.metadata.labels)
+        controller = meta.controller_of(pod)
+        matches = selector.matches(pod.metadata.labels)
         if controller is not None and controller.uid == owner.metadata.uid:
             (owned if matches else release).append(pod)
         elif controller is None and matches and is_active(pod) and not meta.is_deleting(owner):

@@ -90,7 +90,8 @@ class PodOwner(Controller):
                 raise failures[0]
 
     async def _delete(self, key: str, owner: Owner, pod: core.Pod) -> None:
-        uid, name = pod.metadata.uid, pod.metadata.name
+        uid = pod.metadata.uid
+        name = pod.metadata.name
         try:
             await self.client.delete(core.Pod, name, namespace=pod.metadata.namespace, uid=uid)
         except (errors.NotFound, errors.Conflict):

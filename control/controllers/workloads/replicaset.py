@@ -39,8 +39,10 @@ class ReplicationBase(PodOwner):
         updated = meta.copy_of(owner)
         status = updated.status
         if counts is not None:
-            status.replicas, status.fullyLabeledReplicas = counts.replicas, counts.fully_labeled
-            status.readyReplicas, status.availableReplicas = counts.ready, counts.available
+            status.replicas = counts.replicas
+            status.fullyLabeledReplicas = counts.fully_labeled
+            status.readyReplicas = counts.ready
+            status.availableReplicas = counts.available
             if isinstance(status, apps.ReplicaSetStatus):
                 status.terminatingReplicas = counts.terminating
         status.observedGeneration = owner.metadata.generation

@@ -27,7 +27,8 @@ def ordinal_of(owner: apps.StatefulSet, pod: core.Pod) -> int | None:
 
 def pod_for(owner: apps.StatefulSet, ordinal: int, template: core.PodTemplateSpec, revision: str) -> core.Pod:
     """The pod ``ordinal``, built from ``template``. ``revision`` is the name of the template's ControllerRevision."""
-    pod, name = pod_from(owner, template), name_of(owner, ordinal)
+    pod = pod_from(owner, template)
+    name = name_of(owner, ordinal)
     pod.metadata.name = pod.spec.hostname = name
     pod.spec.subdomain = owner.spec.serviceName
     pod.metadata.labels.update({NAME_LABEL: name, INDEX_LABEL: str(ordinal), HASH_LABEL: revision})

@@ -128,7 +128,8 @@ class Members:
     """The pods of one StatefulSet by ordinal, and the rules for creating and deleting them."""
 
     def __init__(self, owner: apps.StatefulSet, history: History, owned: Iterable[core.Pod], now: float) -> None:
-        self.owner, self.history = owner, history
+        self.owner = owner
+        self.history = history
         self.measure = PodChecker(history.present.metadata.name, owner.spec.minReadySeconds, now)
         self.pods = dict(sorted((ordinal_of(owner, pod) or 0, pod) for pod in owned))
         start = owner.spec.ordinals.start

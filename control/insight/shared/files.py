@@ -49,11 +49,13 @@ def hidden_file(subject: Subject, errors: Sequence[str]) -> Finding | None:
     """The mount that hides a file of the image, if one of the error messages names that file."""
     facts = subject.facts() if errors else None
     for hidden in facts.hidden_files if facts is not None else ():
-        directory, mount = hidden.mount_path, subject.mount_of(hidden.mount_path)
+        directory = hidden.mount_path
+        mount = subject.mount_of(hidden.mount_path)
         for name in hidden.names:
             lacks_packages = name in DEPENDENCY_ERRORS and matching(errors, DEPENDENCY_ERRORS[name])
             if lacks_packages or matching(errors, _mention_of(directory, name)):
-                path, label = f"{directory}/{name}", mount.label if mount else "a volume"
+                path = f"{directory}/{name}"
+                label = mount.label if mount else "a volume"
                 other = subject.term("single files with subPath", f"keep a directory with an anonymous volume: {path}")
                 step = subject.edit(f"mount it on another directory, or {other}")
                 return f"{label}, mounted on {directory}, hides {path} of the image", [step]
@@ -62,7 +64,8 @@ def hidden_file(subject: Subject, errors: Sequence[str]) -> Finding | None:
 
 def _mention_of(directory: str, name: str) -> str:
     """The pattern of an error about an entry of a directory. A module is named without its extension, in quotes."""
-    path, module = re.escape(f"{directory}/{name}"), re.escape(name.partition(".")[0] or name)
+    path = re.escape(f"{directory}/{name}")
+    module = re.escape(name.partition(".")[0] or name)
     file = rf"{path}|(?<![\w./-])(\./)?{re.escape(name)}" if "." in name else rf"{path}|\./{re.escape(name)}"
     return rf"({file})(?![\w.-])|[\"'](\./)?{module}[\"'.]"
 
@@ -128,7 +131,8 @@ def _wrong_working_directory(subject: Subject, log: Sequence[str]) -> Finding | 
 
 
 def _mounted_files(subject: Subject) -> list[str]:
-    facts, own = subject.facts(), {mount.path for mount in subject.mounts() if mount.host_path}
+    facts = subject.facts()
+    own = {mount.path for mount in subject.mounts() if mount.host_path}
     single = {item.mount_path for item in facts.mount_sources if not item.is_directory} if facts is not None else set()
     return sorted({*subject.configuration_files(), *(single & own)})
 

@@ -30,7 +30,8 @@ def shell_script(spec: core.Container) -> list[str]:
 def doubtful_command(subject: Subject) -> Iterator[Finding]:
     """The words of a command that were meant for a shell, and that no shell interprets."""
     spec = subject.spec
-    words, script = [*spec.command, *spec.args], shell_script(spec)
+    words = [*spec.command, *spec.args]
+    script = shell_script(spec)
     # The other items become $0, $1 and so on, so a script that uses these means to have them.
     if len(script) > 1 and not re.search(r"\$\{?[0-9@*]", script[0]):
         step = subject.edit("write the whole script as one item of the list")
@@ -66,7 +67,8 @@ def _change_file(subject: Subject, path: str, change: str) -> Step:
 
 
 def _unknown_format(subject: Subject) -> Finding:
-    program, (text, steps) = _program(subject), subject.wrong_architecture()
+    program = _program(subject)
+    (text, steps) = subject.wrong_architecture()
     if program is None or not program.path or program.format == "script":
         return "the kernel does not recognize its program as a script or as an executable for this node", steps
     if program.format == "elf":
@@ -77,7 +79,8 @@ def _unknown_format(subject: Subject) -> Finding:
 
 def _missing_executable(subject: Subject) -> Finding:
     """The kernel reports the same error for a missing program and for a missing interpreter."""
-    program, command = _program(subject), list(subject.spec.command)
+    program = _program(subject)
+    command = list(subject.spec.command)
     name = program.name if program is not None else next(iter(command), "its ENTRYPOINT or CMD")
     if name.startswith("-") or (command and command[0].startswith("-")):
         return _flag_as_program(subject, name)

@@ -118,7 +118,8 @@ def _quoted_value(subject: Subject, log: Sequence[str]) -> Finding | None:
 
 def _foreign_address(subject: Subject, log: Sequence[str]) -> Finding | None:
     """An address that the program is told to listen on, and that the kernel rejects."""
-    errors, spec = " ".join(matching(log, "assign requested address|address not available|EADDRNOTAVAIL")), subject.spec
+    errors = " ".join(matching(log, "assign requested address|address not available|EADDRNOTAVAIL"))
+    spec = subject.spec
     # connect(2) fails with the same error if it finds no local address or port to use.
     if not errors or "connect" in errors.lower():
         return None

@@ -15,7 +15,8 @@ from knarr.control.client import Client
 from knarr.protos.k8s.authentication_v1_pb2 import TokenReview
 from knarr.protos.k8s.authorization_v1_pb2 import SubjectAccessReview
 
-MASTERS, AUTHENTICATED = "system:masters", "system:authenticated"
+MASTERS = "system:masters"
+AUTHENTICATED = "system:authenticated"
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 COARSE = {"stats": "stats", "metrics": "metrics", "logs": "log", "checkpoint": "checkpoint"}
 """The subresource for each first part of a path; all others need ``proxy``."""
@@ -52,7 +53,8 @@ class Access:
     """Authenticates and authorizes requests."""
 
     def __init__(self, client: Client, node: str) -> None:
-        self._client, self._node = client, node
+        self._client = client
+        self._node = node
         self._decisions: dict[tuple[Any, ...], tuple[float, Any]] = {}
 
     async def admit(self, certificate: Mapping[str, Any] | None, authorization: str, method: str, path: str) -> None:
@@ -60,7 +62,8 @@ class Access:
         caller = caller_of(certificate) if certificate else await self._caller_of_token(authorization)
         if MASTERS in caller.groups:
             return
-        verb, accepted = VERBS.get(method, ""), subresources(path)
+        verb = VERBS.get(method, "")
+        accepted = subresources(path)
         for subresource in accepted:
             if await self._is_allowed(caller, verb, subresource):
                 return
@@ -92,8 +95,11 @@ class Access:
         review.spec.user = caller.name
         review.spec.groups.extend(caller.groups)
         attributes = review.spec.resourceAttributes
-        attributes.verb, attributes.version, attributes.resource = verb, "v1", "nodes"
-        attributes.subresource, attributes.name = subresource, self._node
+        attributes.verb = verb
+        attributes.version = "v1"
+        attributes.resource = "nodes"
+        attributes.subresource = subresource
+        attributes.name = self._node
         allowed = (await self._client.create(review)).status.allowed
         self._cache_put(key, allowed, ALLOWED_S if allowed else DENIED_S)
         return bool(allowed)

@@ -43,7 +43,8 @@ class Attempt(NamedTuple):
 async def probe(address: str, request: pb.ProbeRequest) -> pb.ProbeResponse:
     """Connect to ``request.port`` at an IP address, and send a request if ``request`` names a protocol."""
     first = await _attempt(address, request, request.protocol, RESPONSE_S)
-    untried, tried = [*first.alternatives], {request.protocol}
+    untried = [*first.alternatives]
+    tried = {request.protocol}
     for protocol in untried:  # the list grows during the loop
         if protocol not in tried:
             tried.add(protocol)
@@ -117,7 +118,8 @@ async def _exchange(
     if protocol in ("h2", "h2c"):
         writer.write(HTTP2_PREFACE)
         return await reader.read(1 << 16)
-    path, host = quote(request.path or "/", safe="/%:@!$&'()*+,;=~"), quote(request.host or "localhost")
+    path = quote(request.path or "/", safe="/%:@!$&'()*+,;=~")
+    host = quote(request.host or "localhost")
     writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: ctl-why\r\nConnection: close\r\n\r\n".encode())
     return await reader.read(1 << 16)
 

@@ -34,7 +34,8 @@ async def _probe(kubelet: Kubelet, request: pb.ProbeRequest) -> pb.ProbeResponse
 
 async def _inspect(kubelet: Kubelet, request: pb.InspectRequest) -> pb.InspectResponse:
     worker = worker_of(kubelet, request.target.namespace, request.target.pod)
-    pod, container = worker.subject.pod or Pod(), targets.instance(worker, request.target.container, previous=False)
+    pod = worker.subject.pod or Pod()
+    container = targets.instance(worker, request.target.container, previous=False)
     return await inspection.inspect(kubelet.services.runtime, pod, container, request.with_files)
 
 

@@ -25,7 +25,8 @@ async def inspect(runtime: Runtime, pod: core.Pod, container: Container, with_fi
     reported = await runtime.call(
         "ContainerStatus", cri.ContainerStatusRequest(container_id=container.id, verbose=True)
     )
-    status, info = reported.status, json.loads(reported.info.get("info", "{}"))
+    status = reported.status
+    info = json.loads(reported.info.get("info", "{}"))
     if with_files:
         request = pods_pb2.InspectContainerRequest(container_id=container.id, with_diagnosis=True)
         with suppress(RuntimeCallError):  # only knarr's runtime has this rpc

@@ -39,13 +39,17 @@ def resources(summary: Mapping[str, Any]) -> str:
 
 
 def _usage(text: Text, prefix: str, subject: str, stats: Mapping[str, Any], labels: Mapping[str, str]) -> None:
-    cpu, memory = stats["cpu"], stats["memory"]
-    name, help_text = f"{prefix}_cpu_usage_seconds_total", f"Cumulative CPU time of {subject}, in core-seconds."
+    cpu = stats["cpu"]
+    memory = stats["memory"]
+    name = f"{prefix}_cpu_usage_seconds_total"
+    help_text = f"Cumulative CPU time of {subject}, in core-seconds."
     text.add("counter", name, help_text, cpu["usageCoreNanoSeconds"] / 1e9, labels, _at_ms(cpu["time"]))
-    name, help_text = f"{prefix}_memory_working_set_bytes", f"Working set of {subject}."
+    name = f"{prefix}_memory_working_set_bytes"
+    help_text = f"Working set of {subject}."
     text.add("gauge", name, help_text, memory["workingSetBytes"], labels, _at_ms(memory["time"]))
     if "swap" in stats:
-        name, help_text = f"{prefix}_swap_usage_bytes", f"Swap in use by {subject}."
+        name = f"{prefix}_swap_usage_bytes"
+        help_text = f"Swap in use by {subject}."
         text.add("gauge", name, help_text, stats["swap"]["swapUsageBytes"], labels, _at_ms(stats["swap"]["time"]))
 
 
@@ -58,7 +62,8 @@ def containers(
     descriptors: Iterable[cri.MetricDescriptor], pods: Iterable[cri.PodSandboxMetrics], machine: tuple[float, int]
 ) -> str:
     """``/metrics/cadvisor``: what the runtime measures, under cadvisor's names. ``machine``: cores, bytes of memory."""
-    text, known = Text(), {descriptor.name: descriptor for descriptor in descriptors}
+    text = Text()
+    known = {descriptor.name: descriptor for descriptor in descriptors}
     text.gauge("machine_cpu_cores", "Number of logical CPU cores.", machine[0])
     text.gauge("machine_memory_bytes", "Amount of memory installed on the machine.", machine[1])
     for pod in pods:
@@ -86,7 +91,9 @@ def probes(workers: Iterable[PodWorker]) -> str:
 
 def kubelet_metrics(node: str, workers: Iterable[PodWorker], volumes: Iterable[VolumeUsage] = ()) -> str:
     """``/metrics``: the kubelet itself, and the volumes of claims."""
-    text, states, pods = Text(), Counter[str](), 0
+    text = Text()
+    states = Counter[str]()
+    pods = 0
     for worker in workers:
         if (runtime := worker.subject.runtime) is not None:
             states.update(container.state.name.lower() for container in runtime.containers)

@@ -54,7 +54,10 @@ class NodeService(node_pb2_grpc.NodeServicer):
 
     def __init__(self, kubelet: Kubelet, http: Http, secure: bool, servers: Path | None = None) -> None:
         """``servers``: the file with the API servers."""
-        self.kubelet, self.http, self.secure, self.servers = kubelet, http, secure, servers
+        self.kubelet = kubelet
+        self.http = http
+        self.secure = secure
+        self.servers = servers
         self.runtime: Runtime = kubelet.services.runtime
         self.stats = Stats(self.runtime)
 

@@ -58,7 +58,9 @@ class NodeApi:
     """The request handlers."""
 
     def __init__(self, kubelet: Kubelet, access: Access | None, configuration: Mapping[str, Any]) -> None:
-        self._kubelet, self._access, self._configuration = kubelet, access, configuration
+        self._kubelet = kubelet
+        self._access = access
+        self._configuration = configuration
         self._runtime: Runtime = kubelet.services.runtime
         self._summaries = SummaryProvider(kubelet)
         self._routes: dict[str, tuple[tuple[str, ...], Handler]] = {
@@ -209,7 +211,8 @@ class NodeApi:
         return web.json_response(await self._summaries.read())
 
     async def _metrics(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        page, workers = "/".join(rest), list(self._kubelet.workers.values())
+        page = "/".join(rest)
+        workers = list(self._kubelet.workers.values())
         if page == "":
             text = metrics.kubelet_metrics(
                 self._kubelet.services.node.name, workers, await self._summaries.volumes.read(workers)

@@ -73,7 +73,8 @@ class Stats:
         )
 
     def _node(self) -> pb.Usage:
-        now, before = read_cpu(), self._node_before
+        now = read_cpu()
+        before = self._node_before
         self._node_before = now
         last = Sample(before.busy_ns, before.at_ns) if before is not None else None
         rate = rate_nano_cores(last, Sample(now.busy_ns, now.at_ns))

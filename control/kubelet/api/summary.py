@@ -79,8 +79,11 @@ class SummaryProvider:
         return summary
 
     def _machine(self, containers: Iterable[cri.ContainerStats]) -> HostUsage:
-        cpu, root, machine = read_cpu(), self._kubelet.services.volumes.root, self._kubelet.reporter.machine
-        busy_ns, memory = cpu.busy_ns, read_memory()
+        cpu = read_cpu()
+        root = self._kubelet.services.volumes.root
+        machine = self._kubelet.reporter.machine
+        busy_ns = cpu.busy_ns
+        memory = read_memory()
         rss_bytes = procfs.meminfo().get("AnonPages", 0)
         own = [row for row in containers if POD_UID in row.attributes.labels]
         if "cpu" in machine.simulated:
@@ -182,7 +185,9 @@ def _pod(labels: Mapping[str, str], started: Mapping[str, float]) -> Fields:
 
 
 def _container(stats: cri.ContainerStats, rates: Mapping[str, int], started: Mapping[str, float]) -> Fields:
-    key, memory, layer = stats.attributes.id, stats.memory, stats.writable_layer
+    key = stats.attributes.id
+    memory = stats.memory
+    layer = stats.writable_layer
     rate = stats.cpu.usage_nano_cores.value if stats.cpu.HasField("usage_nano_cores") else 0
     fields: Fields = {
         "name": stats.attributes.labels.get(CONTAINER_NAME, stats.attributes.metadata.name),

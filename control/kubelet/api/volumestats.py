@@ -59,7 +59,8 @@ class VolumeStats:
 
 def _claims(worker: PodWorker) -> Iterator[tuple[str, tuple[str, str, str, str]]]:
     """The path of each mounted claim of a pod, with the names of a ``VolumeUsage``."""
-    pod, paths = worker.subject.pod, worker.subject.volume_paths
+    pod = worker.subject.pod
+    paths = worker.subject.volume_paths
     assert pod is not None
     for volume in pod.spec.volumes:
         if (claim := claims.name_for(pod, volume)) and volume.name in paths:

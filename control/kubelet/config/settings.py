@@ -20,7 +20,8 @@ from knarr.formats.units import duration_s
 
 log = logging.getLogger(__name__)
 
-API_VERSION, KIND = "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration"
+API_VERSION = "kubelet.config.k8s.io/v1beta1"
+KIND = "KubeletConfiguration"
 EVICTION_HARD = {
     "memory.available": "100Mi",
     "nodefs.available": "10%",
@@ -288,7 +289,8 @@ def read_settings(args: argparse.Namespace) -> Settings:
 
 def effective_configuration(args: argparse.Namespace) -> dict[str, Any]:
     """The settings as the fields of a KubeletConfiguration, defaults included. Raises SettingError, OSError."""
-    fields, flags = _file(args), _flags(args)
+    fields = _file(args)
+    flags = _flags(args)
     named = [setting for setting in TABLE if setting.field]
     values = {setting.field: flags.get(setting.flag, fields.get(setting.field, setting.default)) for setting in named}
     for setting in named:
@@ -385,9 +387,11 @@ def _cap_for_shared_disk(threshold: Threshold) -> Threshold:
 
 
 def _value(setting: _Setting, fields: Mapping[str, Any], flags: Mapping[str, str]) -> Any:
-    name, value = setting.field or f"--{setting.flag}", setting.default
+    name = setting.field or f"--{setting.flag}"
+    value = setting.default
     if setting.flag in flags:
-        name, value = f"--{setting.flag}", flags[setting.flag]
+        name = f"--{setting.flag}"
+        value = flags[setting.flag]
     elif setting.field and setting.field in fields:
         value = fields[setting.field]
     try:

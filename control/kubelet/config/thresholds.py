@@ -10,7 +10,9 @@ from fractions import Fraction
 from knarr.control.api.formats import quantity
 from knarr.formats.units import duration_s
 
-MEMORY, DISK, PIDS = "MemoryPressure", "DiskPressure", "PIDPressure"
+MEMORY = "MemoryPressure"
+DISK = "DiskPressure"
+PIDS = "PIDPressure"
 
 
 class SettingError(ValueError):

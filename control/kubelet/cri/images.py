@@ -24,7 +24,8 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
-BACKOFF_INITIAL_S, BACKOFF_MAX_S = 10.0, 300.0
+BACKOFF_INITIAL_S = 10.0
+BACKOFF_MAX_S = 300.0
 
 RecordEvent = Callable[[str, str, str], None]
 """(event type, reason, message)"""
@@ -38,7 +39,9 @@ class ImagePullError(Exception):
 
     def __init__(self, reason: str, message: str, retry_at: float) -> None:
         super().__init__(message)
-        self.reason, self.message, self.retry_at = reason, message, retry_at
+        self.reason = reason
+        self.message = message
+        self.retry_at = retry_at
 
 
 @dataclass(frozen=True)
@@ -89,7 +92,10 @@ class Images:
         is_pinned: Callable[[str], Awaitable[bool]] | None = None,
     ) -> None:
         self._is_pinned = is_pinned
-        self._runtime, self._now, self._fetch, self._records = runtime, now, fetch, records
+        self._runtime = runtime
+        self._now = now
+        self._fetch = fetch
+        self._records = records
         self._pulls: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def ensure(
@@ -113,7 +119,9 @@ class Images:
     async def _find_or_pull(
         self, spec: core.Container, auths: Iterable[cri.AuthConfig], record_event: RecordEvent, backoffs: Backoffs
     ) -> Image:
-        policy, name, auths = pull_policy(spec), spec.image, list(auths)
+        policy = pull_policy(spec)
+        name = spec.image
+        auths = list(auths)
         if policy == "Always" and self._is_pinned is not None and await self._is_pinned(name):
             policy = "IfNotPresent"
         image = await self._inspect(name, auths, record_event)

@@ -44,7 +44,8 @@ def matches(scope: str, repository: str) -> bool:
     """True if an entry applies to a repository: host parts match, ports are equal, and its path is a prefix."""
     (scope_host, _, scope_path), (host, _, path) = scope.partition("/"), repository.lower().partition("/")
     (pattern, _, scope_port), (name, _, port) = scope_host.partition(":"), host.partition(":")
-    patterns, names = pattern.split("."), name.split(".")
+    patterns = pattern.split(".")
+    names = name.split(".")
     return (
         scope_port == port
         and len(patterns) == len(names)

@@ -44,7 +44,10 @@ class PeerImages:
     """Fetches images for the node ``own`` from the other nodes of the cluster."""
 
     def __init__(self, client: Client, runtime: Runtime, own: str, tls: TLS | None) -> None:
-        self._client, self._runtime, self._own, self._tls = client, runtime, own, tls
+        self._client = client
+        self._runtime = runtime
+        self._own = own
+        self._tls = tls
 
     async def fetch(self, name: str) -> str:
         """Copy an image from the first node that has it, and return the node's name; empty if none has."""

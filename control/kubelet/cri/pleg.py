@@ -20,14 +20,17 @@ RELIST_S = 1.0
 BACKSTOP_S = 30.0
 """Interval between two lists while events arrive, seconds."""
 
-RETRY_S, RETRY_MAX_S = 0.1, 1.0
+RETRY_S = 0.1
+RETRY_MAX_S = 1.0
 
 
 class Listener:
     """Calls ``on_change(uid)`` for each pod that may have changed, and ``up(bool)`` when runtime health changes."""
 
     def __init__(self, runtime: Runtime, on_change: Callable[[str], None], up: Callable[[bool], None]) -> None:
-        self._runtime, self._on_change, self._up = runtime, on_change, up
+        self._runtime = runtime
+        self._on_change = on_change
+        self._up = up
         self._known: dict[str, int] = {}
         self._relist_now = asyncio.Event()
         self._every_s = RELIST_S

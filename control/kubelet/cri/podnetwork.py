@@ -51,7 +51,8 @@ class PodNetwork:
     """Writes a configuration for the runtime if it needs one. ``records``: a directory of the kubelet."""
 
     def __init__(self, runtime: Runtime, records: Path) -> None:
-        self._runtime, self._records = runtime, records
+        self._runtime = runtime
+        self._records = records
 
     async def provide(self, pod_cidr: str) -> None:
         """Write the configuration for a range of addresses, and wait until it is in use. Raises RuntimeCallError,
@@ -60,7 +61,8 @@ class PodNetwork:
         directory = containerd.cni_conf_dir(status.info)
         if directory is None or (is_ready(status) and not (directory / containerd.NETWORK).exists()):
             return
-        has_iptables, mtu = shutil.which("iptables") is not None, uplink_mtu() - TUNNEL_BYTES
+        has_iptables = shutil.which("iptables") is not None
+        mtu = uplink_mtu() - TUNNEL_BYTES
         desired = json.dumps(configuration(pod_cidr, str(self._records), has_iptables, mtu), indent=2)
         file = directory / containerd.NETWORK
         if file.exists() and file.read_text() == desired:

@@ -23,7 +23,9 @@ from knarr.control.kubelet.storage.records import read_record
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import make_directory, remove_durably, replace_file
 
-PRIVATE, PUBLIC, PULLING = ".private", ".public", ".pulling"
+PRIVATE = ".private"
+PUBLIC = ".public"
+PULLING = ".pulling"
 
 
 class PullRecords:
@@ -64,7 +66,8 @@ class PullRecords:
     def add(self, name: str, image_id: str, auth: cri.AuthConfig | None) -> None:
         """Record a successful pull, with ``auth`` or without credentials."""
         make_directory(self._directory, 0o700)
-        private, public = self._path(image_id, PRIVATE), self._path(image_id, PUBLIC)
+        private = self._path(image_id, PRIVATE)
+        public = self._path(image_id, PUBLIC)
         if auth is None:
             public.touch()
             private.unlink(missing_ok=True)

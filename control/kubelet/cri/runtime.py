@@ -53,7 +53,9 @@ class RuntimeCallError(Exception):
     def __init__(self, call: str, code: grpc.StatusCode, detail: str) -> None:
         detail = redact(detail)  # another runtime may quote the URL of a proxy or a mirror
         super().__init__(detail or f"{call}: {code.name}")
-        self.call, self.code, self.detail = call, code, detail
+        self.call = call
+        self.code = code
+        self.detail = detail
         self.missing = code is grpc.StatusCode.NOT_FOUND
         self.unavailable = code is grpc.StatusCode.UNAVAILABLE
 
@@ -84,7 +86,9 @@ class Runtime:
     """
 
     def __init__(self, endpoint: str, owner: str = "") -> None:
-        self.endpoint, self.spans, self._owner = endpoint, Spans(), owner
+        self.endpoint = endpoint
+        self.spans = Spans()
+        self._owner = owner
         self._channel: Any = Channel(endpoint, buffer_bytes=BUFFER_BYTES, ping_interval_s=UNIX_PING_INTERVAL_S)
         self._runtime = RuntimeServiceStub(self._channel)
         self._images = ImageServiceStub(self._channel)

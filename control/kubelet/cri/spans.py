@@ -51,7 +51,9 @@ class Spans:
         if not uid or name.startswith(READ_ONLY) or name.endswith(READ_ONLY):
             yield ()
             return
-        began, clock, failed = time.time(), time.monotonic(), True
+        began = time.time()
+        clock = time.monotonic()
+        failed = True
         try:
             yield _metadata(uid, next(self._ids))
             failed = False

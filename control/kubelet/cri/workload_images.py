@@ -27,7 +27,8 @@ class WorkloadImages:
     """Passes the list from the API server to the runtime. The runtime must be knarr's own."""
 
     def __init__(self, client: Client, runtime: Runtime) -> None:
-        self._client, self._runtime = client, runtime
+        self._client = client
+        self._runtime = runtime
         self._reporting = asyncio.Lock()  # an older list must not overtake a newer one
 
     async def run(self) -> None:

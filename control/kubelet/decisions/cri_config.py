@@ -350,7 +350,8 @@ def container_config(
 
 def _merge_device_config(config: cri.ContainerConfig, plugged: cri.ContainerConfig) -> None:
     """Add the settings from device plugins. The container's own variables, mounts and annotations take precedence."""
-    names, paths = {entry.key for entry in config.envs}, {entry.container_path for entry in config.mounts}
+    names = {entry.key for entry in config.envs}
+    paths = {entry.container_path for entry in config.mounts}
     config.envs.extend(variable for variable in plugged.envs if variable.key not in names)
     config.mounts.extend(mount for mount in plugged.mounts if mount.container_path not in paths)
     config.annotations.update({**plugged.annotations, **config.annotations})
@@ -492,7 +493,8 @@ def is_projected(volume: core.Volume) -> bool:
 def _security(
     pod: core.Pod, spec: core.Container, image_user: "str | int | None", node: Node
 ) -> cri.LinuxContainerSecurityContext:
-    own, shared = spec.securityContext, pod.spec.securityContext
+    own = spec.securityContext
+    shared = pod.spec.securityContext
     security = cri.LinuxContainerSecurityContext(
         privileged=own.privileged,
         namespace_options=_namespaces(pod),

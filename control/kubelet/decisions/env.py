@@ -97,11 +97,13 @@ def probe_command(spec: core.Container, probe: core.Probe) -> list[str]:
 
 def _env_from(namespace: str, source: core.EnvFromSource, sources: Sources) -> dict[str, str | bytes]:
     if source.HasField("configMapRef"):
-        name, optional = source.configMapRef.localObjectReference.name, source.configMapRef.optional
+        name = source.configMapRef.localObjectReference.name
+        optional = source.configMapRef.optional
         config_map = _require(sources.config_maps, "configmap", name, optional)
         data: dict[str, str | bytes] = dict(config_map.data) if config_map is not None else {}
     else:
-        name, optional = source.secretRef.localObjectReference.name, source.secretRef.optional
+        name = source.secretRef.localObjectReference.name
+        optional = source.secretRef.optional
         secret = _require(sources.secrets, "secret", name, optional)
         data = {**secret.data} if secret is not None else {}
     return {source.prefix + key: value for key, value in data.items()}
@@ -146,10 +148,8 @@ def _value(
 
 def _file_key(ref: core.FileKeySelector, sources: Sources) -> bytes | None:
     """The value of a key in an env file. As in Kubernetes, an empty value counts as a missing key."""
-    content, file = (
-        sources.env_files.get((ref.volumeName, ref.path)),
-        f'env file "{ref.path}" in volume {ref.volumeName}',
-    )
+    content = sources.env_files.get((ref.volumeName, ref.path))
+    file = f'env file "{ref.path}" in volume {ref.volumeName}'
     try:
         value = envfile.lookup(content or b"", ref.key)
     except ValueError as err:
@@ -180,7 +180,8 @@ def _key(
 
 def field_value(pod: core.Pod, path: str, sources: Sources) -> str:
     """The value of a downward API field path. Raises ConfigError for a path that the downward API does not have."""
-    meta, spec = pod.metadata, pod.spec
+    meta = pod.metadata
+    spec = pod.spec
     plain = {
         "metadata.name": meta.name,
         "metadata.namespace": meta.namespace,
@@ -237,7 +238,8 @@ def service_variables(namespace: str, services: Iterable[core.Service], enabled:
 
 def _variables_of(service: core.Service) -> dict[str, str]:
     prefix = service.metadata.name.upper().replace("-", "_")
-    host, ports = service.spec.clusterIP, service.spec.ports
+    host = service.spec.clusterIP
+    ports = service.spec.ports
     result = {f"{prefix}_SERVICE_HOST": host}
     if ports:
         first = ports[0]

@@ -190,7 +190,8 @@ def _plan_deletion(pod: core.Pod, runtime: PodRuntime, now: float) -> Plan:
 
 def stop_order(pod: core.Pod) -> dict[str, list[str]]:
     """For each sidecar, the containers that stop before it: the regular containers and the sidecars after it."""
-    order, earlier = {}, [spec.name for spec in pod.spec.containers]
+    order = {}
+    earlier = [spec.name for spec in pod.spec.containers]
     for spec in filter(is_sidecar, reversed(pod.spec.initContainers)):
         order[spec.name], earlier = earlier, [*earlier, spec.name]
     return order
@@ -230,7 +231,10 @@ class _Planner:
     """Collects the actions of a pod that should be running."""
 
     def __init__(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> None:
-        self.pod, self.runtime, self.view, self.now = pod, runtime, view, now
+        self.pod = pod
+        self.runtime = runtime
+        self.view = view
+        self.now = now
         self.restarts = Restarts(pod, runtime, view.replaced)
         self.is_resizing_pod = view.refusal is None and pod_needs_resize(pod, runtime, view.pod_limits)
         self.actions: list[Action] = []

@@ -70,8 +70,12 @@ class _Status:
     def __init__(
         self, pod: core.Pod, runtime: PodRuntime, view: View, now: float, host_ip: str, runtime_name: str
     ) -> None:
-        self.pod, self.runtime, self.view, self.now = pod, runtime, view, now
-        self.host_ip, self.runtime_name = host_ip, runtime_name
+        self.pod = pod
+        self.runtime = runtime
+        self.view = view
+        self.now = now
+        self.host_ip = host_ip
+        self.runtime_name = runtime_name
         self.old = pod.status
         is_deleted = pod.metadata.HasField("deletionTimestamp")
         is_stopped = is_deleted or is_terminal(pod) or view.eviction is not None or deadline_passed(pod, now)
@@ -119,7 +123,8 @@ class _Status:
 
     def _end_waiting(self, status: core.PodStatus) -> None:
         """Report the containers that were due to start as terminated. Those behind an init container keep waiting."""
-        init, regular = status.initContainerStatuses, status.containerStatuses
+        init = status.initContainerStatuses
+        regular = status.containerStatuses
         begun = [index for index, entry in enumerate(init) if entry.containerID]
         last_begun = max(begun, default=0)
         due = list(init[: last_begun + 1])
@@ -167,7 +172,9 @@ class _Status:
 
     def _phase(self, status: core.PodStatus) -> None:
         if self.old.phase in ("Succeeded", "Failed"):
-            status.phase, status.reason, status.message = self.old.phase, self.old.reason, self.old.message
+            status.phase = self.old.phase
+            status.reason = self.old.reason
+            status.message = self.old.message
         elif self.view.eviction is not None:
             running = any(container.running for container in self.runtime.containers)
             status.phase = (self.old.phase or "Pending") if running else "Failed"  # Failed only once stopped
@@ -177,7 +184,8 @@ class _Status:
         elif deadline_passed(self.pod, self.now) and any(container.running for container in self.runtime.containers):
             status.phase = self.old.phase or "Pending"
         elif deadline_passed(self.pod, self.now):
-            status.phase, status.reason = "Failed", "DeadlineExceeded"
+            status.phase = "Failed"
+            status.reason = "DeadlineExceeded"
             status.message = "Pod was active on the node longer than the specified deadline"
         elif self._is_removed():
             states = (entry.state for entry in status.containerStatuses)
@@ -200,7 +208,8 @@ class _Status:
             has_succeeded = status.state.HasField("terminated") and not status.state.terminated.exitCode
             status.ready = self.is_ending and init and not is_sidecar(spec) and has_succeeded
             return status
-        newest, before = instances[0], instances[1] if len(instances) > 1 else None
+        newest = instances[0]
+        before = instances[1] if len(instances) > 1 else None
         probe_state = self.view.probe_state(newest)
         status = core.ContainerStatus(
             name=spec.name,
@@ -262,7 +271,8 @@ class _Status:
         )
         if old is not None and old.containerID:
             status.CopyFrom(old)
-            status.ready, status.started = False, False
+            status.ready = False
+            status.started = False
             if old.state.HasField("running"):
                 lost = status.state.terminated
                 lost.CopyFrom(_unknown_end())
@@ -372,7 +382,8 @@ class _Status:
         if status.phase in ("Succeeded", "Failed"):
             condition.reason = "PodCompleted" if status.phase == "Succeeded" else "PodFailed"
         elif (trigger := self.restarts.trigger) is not None:
-            condition.status, condition.reason = "True", "RestartAllContainersStarted"
+            condition.status = "True"
+            condition.reason = "RestartAllContainersStarted"
             condition.message = (
                 f"container {trigger.name} exited with code {trigger.exit_code}, which matches a restart rule"
             )
@@ -388,7 +399,8 @@ class _Status:
             return None
         condition = core.PodCondition(type="PodResizeInProgress", status="True")
         if self.view.resize_error:
-            condition.reason, condition.message = "Error", self.view.resize_error
+            condition.reason = "Error"
+            condition.message = self.view.resize_error
         return condition
 
     def _initialized_condition(self, status: core.PodStatus) -> core.PodCondition:
@@ -402,7 +414,8 @@ class _Status:
         if self.is_ending:  # its sidecars are stopped, and its containers removed
             has_begun = has_begun or self._was_initialized()
         if missing and not has_begun:
-            done.status, done.reason = "False", "ContainersNotInitialized"
+            done.status = "False"
+            done.reason = "ContainersNotInitialized"
             done.message = f"containers with incomplete status: [{' '.join(missing)}]"
         return done
 
@@ -412,9 +425,11 @@ class _Status:
         names = [spec.name for spec in (*filter(is_sidecar, self.pod.spec.initContainers), *self.pod.spec.containers)]
         unready = [name for name in names if name not in ready]
         if status.phase in ("Succeeded", "Failed"):
-            condition.status, condition.reason = "False", "PodCompleted" if status.phase == "Succeeded" else "PodFailed"
+            condition.status = "False"
+            condition.reason = "PodCompleted" if status.phase == "Succeeded" else "PodFailed"
         elif unready:
-            condition.status, condition.reason = "False", "ContainersNotReady"
+            condition.status = "False"
+            condition.reason = "ContainersNotReady"
             condition.message = f"containers with unready status: [{' '.join(unready)}]"
         return condition
 
@@ -424,7 +439,8 @@ class _Status:
             gate.conditionType for gate in self.pod.spec.readinessGates if statuses.get(gate.conditionType) != "True"
         ]
         if ready.status == "True" and open_gates:
-            ready.status, ready.reason = "False", "ReadinessGatesNotReady"
+            ready.status = "False"
+            ready.reason = "ReadinessGatesNotReady"
             ready.message = ", ".join(
                 f'the status of pod readiness gate "{gate}" is not "True", but {statuses[gate]}'
                 if gate in statuses
@@ -449,7 +465,8 @@ def _mount_status(mount: core.VolumeMount, container: Container | None) -> core.
     if mount.readOnly:
         path = "/" + mount.mountPath.removeprefix("/")
         is_recursive = mount.recursiveReadOnly == "Enabled" or (container and path in container.recursive_mounts)
-        status.readOnly, status.recursiveReadOnly = True, "Enabled" if is_recursive else "Disabled"
+        status.readOnly = True
+        status.recursiveReadOnly = "Enabled" if is_recursive else "Disabled"
     return status
 
 

@@ -47,7 +47,8 @@ def to_cri(limits: Limits) -> cri.LinuxContainerResources:
 
 def limits_of(spec: core.Container, pod_level: Mapping[str, Quantity] | None = None) -> Limits:
     """The cgroup limits of a container. It inherits the ``pod_level`` limits for resources that it does not limit."""
-    requests, both = spec.resources.requests, (spec.resources.limits, pod_level or {})
+    requests = spec.resources.requests
+    both = (spec.resources.limits, pod_level or {})
     # An init container's CPU limit may be above its pod's, but cgroup v1 rejects such a quota.
     cpu = min(filter(None, (milli(limits["cpu"].string) for limits in both if "cpu" in limits)), default=0)
     memory = next(filter(None, (ceil(limits["memory"].string) for limits in both if "memory" in limits)), 0)

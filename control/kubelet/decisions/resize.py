@@ -106,13 +106,15 @@ def quantities(values: Amounts) -> dict[str, Quantity]:
 def requests_more(pod: core.Pod) -> bool:
     """Whether the pod or one of its containers requests more than is allocated according to its status."""
     if has_pod_level(pod) and pod.status.allocatedResources:
-        requested, allocated = pod_requests(pod), amounts(pod.status.allocatedResources)
+        requested = pod_requests(pod)
+        allocated = amounts(pod.status.allocatedResources)
         if any(requested.get(name, 0) > allocated.get(name, 0) for name in qos.COMPUTE):
             return True
     for spec in (*pod.spec.initContainers, *pod.spec.containers):
         status = _status(pod, spec.name)
         if status is not None and status.HasField("resources"):
-            requests, granted = amounts(spec.resources.requests), amounts(status.allocatedResources)
+            requests = amounts(spec.resources.requests)
+            granted = amounts(status.allocatedResources)
             if any(requests.get(name, 0) > granted.get(name, 0) for name in qos.COMPUTE):
                 return True
     return False

@@ -46,7 +46,9 @@ class Restarts:
     def __init__(
         self, pod: core.Pod, runtime: PodRuntime, replaced: Collection[str] = (), is_ending: bool = False
     ) -> None:
-        self._pod, self._runtime, self._replaced = pod, runtime, replaced
+        self._pod = pod
+        self._runtime = runtime
+        self._replaced = replaced
         self._run_once = [spec for spec in pod.spec.initContainers if not is_sidecar(spec)]
         specs = [*pod.spec.initContainers, *pod.spec.containers] if can_restart_all(pod.spec) else []
         self._names = {spec.name for spec in specs}

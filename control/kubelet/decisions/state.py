@@ -160,7 +160,8 @@ class PodRuntime:
 
     def in_sandbox(self, name: str) -> Container | None:
         """The newest instance of ``name``, if it is in the ready sandbox."""
-        newest, sandbox = self.newest(name), self.sandbox
+        newest = self.newest(name)
+        sandbox = self.sandbox
         return newest if newest is not None and sandbox is not None and newest.sandbox_id == sandbox.id else None
 
 
@@ -175,7 +176,8 @@ def sandbox_of(item: cri.PodSandbox, status: cri.PodSandboxStatus | None) -> San
 
 def container_of(item: cri.Container, status: cri.ContainerStatus) -> Container:
     """Build a container from its list item and its status: only the list item has the sandbox's id."""
-    annotations, user = status.annotations, status.user.linux
+    annotations = status.annotations
+    user = status.user.linux
     return Container(
         id=status.id,
         name=status.metadata.name,

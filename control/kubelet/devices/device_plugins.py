@@ -54,7 +54,8 @@ class DevicePlugins(RegistrationServicer):
     """``socket_dir`` holds the sockets, ``pods`` the directories of pods. Call ``run`` to let plugins register."""
 
     def __init__(self, socket_dir: Path, pods: Path) -> None:
-        self._socket_dir, self._pods = socket_dir, pods
+        self._socket_dir = socket_dir
+        self._pods = pods
         self.plugins: dict[str, Plugin] = {}
         """The connected plugins, by resource."""
         self._names = socket_dir.with_suffix(".json")

@@ -36,7 +36,9 @@ class Devices:
     """Prepares the claimed devices of pods. ``pods`` holds the directories of pods."""
 
     def __init__(self, client: Client, plugins: Plugins, pods: Path) -> None:
-        self._client, self._plugins, self._pods = client, plugins, pods
+        self._client = client
+        self._plugins = plugins
+        self._pods = pods
         self._lock = asyncio.Lock()  # pods may share claims
         self._ready: dict[str, Mapping[str, Any]] = {}
         """The drivers' responses for the claims of pods, by pod uid. A restarted kubelet calls the drivers again,

@@ -51,8 +51,13 @@ class Evictor:
         warn: Warn,
         changed: Callable[[frozenset[str]], None],
     ) -> None:
-        self._workers, self._gauge, self._meter, self._collector = workers, gauge, meter, collector
-        self._policy, self._warn, self._changed = policy, warn, changed
+        self._workers = workers
+        self._gauge = gauge
+        self._meter = meter
+        self._collector = collector
+        self._policy = policy
+        self._warn = warn
+        self._changed = changed
         self._state = State()
         self.pressures: frozenset[str] = frozenset()
 

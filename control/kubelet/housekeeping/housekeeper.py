@@ -41,8 +41,11 @@ class Housekeeper:
         changed: Callable[[], None],
         machine: Machine,
     ) -> None:
-        self._services, self._workers, self._changed = services, workers, changed
-        runtime, volumes = services.runtime, services.volumes.root
+        self._services = services
+        self._workers = workers
+        self._changed = changed
+        runtime = services.runtime
+        volumes = services.volumes.root
         self._node = core.Node()
         self._node.metadata.name = self._node.metadata.uid = services.node.name  # as in Kubernetes' events
         self._linked: set[str] = set()
@@ -88,7 +91,8 @@ class Housekeeper:
 
     def _running_logs(self) -> Iterator[RunningLog]:
         """The logs of running containers of this node's pods. Other containers rotate their own logs."""
-        logs, linked = Path(self._services.node.log_root), set()
+        logs = Path(self._services.node.log_root)
+        linked = set()
         for worker in list(self._workers.values()):
             runtime = worker.subject.runtime
             if runtime is None:

@@ -39,7 +39,11 @@ class ImageCollector:
         warn: Warn,
         now: Callable[[], float] = time.time,
     ) -> None:
-        self._runtime, self._gauge, self._policy, self._warn, self._now = runtime, gauge, policy, warn, now
+        self._runtime = runtime
+        self._gauge = gauge
+        self._policy = policy
+        self._warn = warn
+        self._now = now
         self._records: dict[str, Record] = {}
         self._started_at = now()
         self._lock = asyncio.Lock()

@@ -84,7 +84,9 @@ def shortage_message(level: Level, freed_bytes: int) -> str:
 
 
 def _size(size_bytes: int) -> str:
-    value, units = float(size_bytes), ["B", "KiB", "MiB", "GiB", "TiB"]
+    value = float(size_bytes)
+    units = ["B", "KiB", "MiB", "GiB", "TiB"]
     while value >= 1024 and len(units) > 1:
-        value, units = value / 1024, units[1:]
+        value = value / 1024
+        units = units[1:]
     return f"{value:.0f} B" if units[0] == "B" else f"{value:.1f} {units[0]}"

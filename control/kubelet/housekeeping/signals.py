@@ -21,7 +21,9 @@ class SignalReader:
     """
 
     def __init__(self, runtime: Runtime, root: Path, memory_bytes: int = 0) -> None:
-        self._runtime, self._root, self._memory_bytes = runtime, root, memory_bytes
+        self._runtime = runtime
+        self._root = root
+        self._memory_bytes = memory_bytes
         self._images: Path | None = None
         self._used_bytes = 0
 

@@ -28,7 +28,9 @@ class UsageMeter:
 
     def __init__(self, runtime: Runtime, volumes: Path, cgroup_root: str) -> None:
         """``volumes``: the parent of the pods' directories."""
-        self._runtime, self._volumes, self._cgroup_root = runtime, volumes, cgroup_root
+        self._runtime = runtime
+        self._volumes = volumes
+        self._cgroup_root = cgroup_root
 
     async def measure(self, subjects: Iterable[PodState], per_pod: bool = False) -> dict[str, PodUsage]:
         """The usage of each of these pods, by uid. ``per_pod``: query the runtime for each pod separately."""
@@ -87,7 +89,8 @@ def disk_usage(paths: Iterable[Path]) -> dict[Path, Space]:
     existing = sorted(str(path) for path in paths if path.is_dir())
     if not existing:
         return {}
-    sizes, inodes = _du(existing, "--block-size=1"), _du(existing, "--inodes")
+    sizes = _du(existing, "--block-size=1")
+    inodes = _du(existing, "--inodes")
     return {Path(path): Space(sizes.get(path, 0), inodes.get(path, 0)) for path in existing}
 
 

@@ -86,12 +86,14 @@ def _open_log(path: Path, query: Query) -> LogReader:
 
 def _chunks(reader: LogReader, formatter: Formatter) -> Iterator[bytes]:
     """Yield the output for the new lines, one chunk per block of the file. A chunk may be empty."""
-    texts, size = [], 0
+    texts = []
+    size = 0
     for line in reader.lines():
         texts.append(formatter.format(parse(line)))
         size += len(line)
         if size >= BLOCK:
             yield b"".join(texts)
-            texts, size = [], 0
+            texts = []
+            size = 0
     if texts:
         yield b"".join(texts)

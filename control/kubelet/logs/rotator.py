@@ -37,7 +37,10 @@ class Rotator:
         logs: Callable[[], Iterable[RunningLog]],
         now: Callable[[], float] = time.time,
     ) -> None:
-        self._runtime, self._policy, self._logs, self._now = runtime, policy, logs, now
+        self._runtime = runtime
+        self._policy = policy
+        self._logs = logs
+        self._now = now
         self._slots = asyncio.Semaphore(policy.workers)
 
     async def run(self) -> None:

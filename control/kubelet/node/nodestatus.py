@@ -145,10 +145,16 @@ def node_status(
     status.volumesAttached.extend(old.volumesAttached)
     status.volumesInUse.extend(old.volumesInUse)
     info = status.nodeInfo
-    info.machineID, info.systemUUID, info.bootID = machine.machine_id, machine.machine_id, machine.boot_id
-    info.kernelVersion, info.osImage, info.architecture = machine.kernel, machine.os_image, machine.architecture
-    info.containerRuntimeVersion, info.kubeletVersion = runtime.version, identity.version
-    info.kubeProxyVersion, info.operatingSystem = "", "linux"
+    info.machineID = machine.machine_id
+    info.systemUUID = machine.machine_id
+    info.bootID = machine.boot_id
+    info.kernelVersion = machine.kernel
+    info.osImage = machine.os_image
+    info.architecture = machine.architecture
+    info.containerRuntimeVersion = runtime.version
+    info.kubeletVersion = identity.version
+    info.kubeProxyVersion = ""
+    info.operatingSystem = "linux"
     for handler in runtime.handlers:
         features = status.runtimeHandlers.add(name=handler.name).features
         features.userNamespaces = handler.features.user_namespaces
@@ -256,7 +262,10 @@ class NodeReporter:
     ) -> None:
         """``network``: for a runtime whose pod network the kubelet must configure."""
         self._network = network
-        self.client, self.runtime, self.identity, self.machine = client, runtime, identity, machine
+        self.client = client
+        self.runtime = runtime
+        self.identity = identity
+        self.machine = machine
         self.now = now
         self.pressures: Callable[[], Collection[str]] = frozenset
         """Returns the pressure conditions that are true. ``Kubelet`` sets it."""
@@ -293,7 +302,8 @@ class NodeReporter:
                     wait_s = min(max(age_s / 2, POD_CIDR_POLL_S), RETRY_S)
             except errors.ApiError as err:
                 log.info("cannot report node status", extra={"node": self.identity.name, "cause": err.message})
-                self.node, wait_s = None, RETRY_S
+                self.node = None
+                wait_s = RETRY_S
             try:
                 async with asyncio.timeout(until_tick(wait_s)):
                     await self._changed.wait()
@@ -308,7 +318,8 @@ class NodeReporter:
         self.node = await (self._read() if self.node is not None else self._register())
         await self._update_runtime_cidr(self.node.spec.podCIDR)
         await self._list_images()
-        now, health = self.now(), await self._health()
+        now = self.now()
+        health = await self._health()
         self._log_readiness(health.problem)
         # A negative age means that the clock was set back, which must not postpone the report.
         due = not 0 <= now - self._reported_at < STATUS_EVERY_S
@@ -357,7 +368,8 @@ class NodeReporter:
         node.metadata.annotations.update({name: text for name, text in annotations.items() if text})
         node.metadata.annotations[RESTRICTED] = "true"
         _set_pod_cidr(node, self.identity.pod_cidr)
-        now, health = self.now(), await self._health()
+        now = self.now()
+        health = await self._health()
         try:
             # Include the status, so that the control plane does not consider the node not ready and taint it.
             created = await self.client.create(self._changed_node(node, health, now))
@@ -386,7 +398,8 @@ class NodeReporter:
                 await self.runtime.call("UpdateRuntimeConfig", request)
                 if self._network is not None:
                     await self._network.provide(pod_cidr)
-                self._runtime_cidr, self._range_problem = pod_cidr, ""
+                self._runtime_cidr = pod_cidr
+                self._range_problem = ""
             except RuntimeCallUnimplemented:  # the runtime gets its addresses elsewhere
                 self._runtime_cidr = pod_cidr
             except (RuntimeCallError, OSError) as err:
@@ -396,7 +409,8 @@ class NodeReporter:
 
     async def _health(self) -> RuntimeHealth:
         try:
-            version, status = await self.runtime.version(), await self.runtime.status()
+            version = await self.runtime.version()
+            status = await self.runtime.status()
         except RuntimeCallError as err:
             if self.now() - self._runtime_seen_at < RUNTIME_GRACE_S:
                 return replace(self._last_health, problem=self._range_problem)
@@ -435,6 +449,7 @@ class NodeReporter:
         if self.node is not None and not lease.metadata.ownerReferences:
             node = self.node.metadata
             lease.metadata.ownerReferences.add(apiVersion="v1", kind="Node", name=node.name, uid=node.uid)
-        lease.spec.holderIdentity, lease.spec.leaseDurationSeconds = self.identity.name, LEASE_S
+        lease.spec.holderIdentity = self.identity.name
+        lease.spec.leaseDurationSeconds = LEASE_S
         lease.spec.renewTime.CopyFrom(times.now_micro())
         return lease

@@ -26,11 +26,13 @@ async def from_node(http: Http, host: str, request: Callable[[Http], Awaitable[T
 
 
 async def _run_in(path: Path, request: Callable[[Http], Awaitable[T]]) -> T:
-    loop, cancelled = asyncio.new_event_loop(), asyncio.Event()
+    loop = asyncio.new_event_loop()
+    cancelled = asyncio.Event()
 
     async def send() -> T:
         async with Http() as http:
-            sending, waiting = asyncio.ensure_future(request(http)), asyncio.create_task(cancelled.wait())
+            sending = asyncio.ensure_future(request(http))
+            waiting = asyncio.create_task(cancelled.wait())
             await asyncio.wait((sending, waiting), return_when=asyncio.FIRST_COMPLETED)
             sending.cancel()
             return await sending

@@ -85,13 +85,11 @@ class Prober:
         on_failure: ReportProbe,
         warn: ReportProbe | None = None,
     ) -> None:
-        self._runtime, self._http, self._changed, self._on_failure, self._warn = (
-            runtime,
-            http,
-            changed,
-            on_failure,
-            warn,
-        )
+        self._runtime = runtime
+        self._http = http
+        self._changed = changed
+        self._on_failure = on_failure
+        self._warn = warn
         self._tasks: dict[str, asyncio.Future[None]] = {}
         self.results: dict[str, ProbeState] = {}
         self.result_counts: Counter[tuple[str, str, str]] = Counter()
@@ -130,7 +128,8 @@ class Prober:
                 tasks.create_task(self._follow(spec, container, ip, "Readiness", spec.readinessProbe))
 
     async def _until_started(self, spec: core.Container, container: Container, ip: str) -> bool:
-        probe, streak = spec.startupProbe, Streak(False)
+        probe = spec.startupProbe
+        streak = Streak(False)
         async with aclosing(self._repeat(spec, container, ip, "Startup", probe)) as results:
             async for is_ok in results:
                 streak = streak.after(is_ok, 1, probe.failureThreshold or 3)
@@ -193,7 +192,8 @@ class Prober:
                 self._changed()
 
     async def _run_probe(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> ProbeResult:
-        timeout_s, handler = probe.timeoutSeconds or 1, probe.handler
+        timeout_s = probe.timeoutSeconds or 1
+        handler = probe.handler
         try:
             async with asyncio.timeout(timeout_s + (1 if handler.HasField("exec") else 0)):
                 if handler.HasField("exec"):

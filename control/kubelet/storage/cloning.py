@@ -46,7 +46,8 @@ def _open(name: str, parent: int | None, flags: int) -> Iterator[int]:
 def _copy(name: str, parent: int | None, target: Path, links: dict[int, Path]) -> None:
     """Copy one entry with its owner, mode and times. ``links``: the copies of hard-linked files, by inode."""
     with _open(name, parent, O_PATH) as descriptor:
-        status, source = os.fstat(descriptor), f"/proc/self/fd/{descriptor}"
+        status = os.fstat(descriptor)
+        source = f"/proc/self/fd/{descriptor}"
         if stat.S_ISLNK(status.st_mode):
             target.symlink_to(os.readlink("", dir_fd=descriptor))
             os.lchown(target, status.st_uid, status.st_gid)

@@ -24,9 +24,11 @@ def nfs_mounts(pod: core.Pod, claimed: Claimed) -> Iterator[tuple[str, str, list
         source = volume.volumeSource
         persistent = claimed.get(claims.name_for(pod, volume))
         if source.HasField("nfs"):
-            share, options = source.nfs, []
+            share = source.nfs
+            options = []
         elif persistent is not None and persistent.spec.persistentVolumeSource.HasField("nfs"):
-            share, options = persistent.spec.persistentVolumeSource.nfs, [*persistent.spec.mountOptions]
+            share = persistent.spec.persistentVolumeSource.nfs
+            options = [*persistent.spec.mountOptions]
         else:
             continue
         server = f"[{share.server.strip('[]')}]" if ":" in share.server else share.server

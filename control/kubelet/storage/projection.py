@@ -118,12 +118,14 @@ def _projected_files(pod: core.Pod, projected: core.ProjectedVolumeSource, sourc
     files: list[File] = []
     for source in projected.sources:
         if source.HasField("configMap"):
-            name, optional = source.configMap.localObjectReference.name, source.configMap.optional
+            name = source.configMap.localObjectReference.name
+            optional = source.configMap.optional
             files += _select_files(
                 _config_map(name, optional, sources), source.configMap.items, mode, MISSING_CONFIG_KEY, optional
             )
         elif source.HasField("secret"):
-            name, optional = source.secret.localObjectReference.name, source.secret.optional
+            name = source.secret.localObjectReference.name
+            optional = source.secret.optional
             files += _select_files(
                 _secret(name, optional, sources), source.secret.items, mode, MISSING_SECRET_KEY, optional
             )

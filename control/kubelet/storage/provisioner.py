@@ -29,7 +29,10 @@ class Provisioner:
     """Creates and removes the volumes below ``root`` on node ``node``."""
 
     def __init__(self, client: Client, recorder: EventRecorder, node: str, root: Path) -> None:
-        self.client, self.recorder, self.node, self.root = client, recorder, node, root
+        self.client = client
+        self.recorder = recorder
+        self.node = node
+        self.root = root
         self.queue = WorkQueue()
         selector = f"{claims.NODE_FIELD}={node}" if node else ""
         self.claims = Informer(client, core.PersistentVolumeClaim, field_selector=selector, is_selector_optional=True)

@@ -55,7 +55,8 @@ class Volumes:
     """
 
     def __init__(self, root: Path, node_files: NodeFiles | None = None) -> None:
-        self.root, self._node_files = root, node_files
+        self.root = root
+        self._node_files = node_files
 
     def uids(self) -> set[str]:
         """The uids of the pods that have a directory."""

@@ -117,7 +117,9 @@ class _Search:
         taken: Collection[Key],
     ) -> None:
         self.selected: list[Choice] = []
-        self._claims, self._requests, self._limits = claims, requests, inventory.counters
+        self._claims = claims
+        self._requests = requests
+        self._limits = inventory.counters
         self._taken = set(taken)
         self._used: Counters = {}
         self._steps = 0

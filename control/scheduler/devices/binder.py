@@ -19,7 +19,8 @@ class DeviceBinder:
     """Idle until the first pod with a resource claim. Calls ``changed`` when such a pod may have become schedulable."""
 
     def __init__(self, client: Client, changed: Callable[[], None]) -> None:
-        self.client, self._on_change = client, changed
+        self.client = client
+        self._on_change = changed
         self.claims: Informer[ResourceClaim] = Informer(client, ResourceClaim)
         self.classes: Informer[DeviceClass] = Informer(client, DeviceClass)
         self.slices: Informer[ResourceSlice] = Informer(client, ResourceSlice)

@@ -44,8 +44,10 @@ def _to_cel_value(offered: PoolDevice) -> dict[str, Any]:
     from knarr.control.api.cel.library.kubernetes import quantity_of, version_of
     from knarr.control.api.cel.values import LazyMap
 
-    driver, device = offered.key[0], offered.device
-    attributes, capacities = LazyMap(lambda _: {}), LazyMap(lambda _: {})
+    driver = offered.key[0]
+    device = offered.device
+    attributes = LazyMap(lambda _: {})
+    capacities = LazyMap(lambda _: {})
     for name, attribute in device.attributes.items():
         domain, _, plain = name.rpartition("/")
         attributes.setdefault(domain or driver, {})[plain] = value_of(attribute, version_of)

@@ -71,7 +71,8 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
         if first == name:
             yield from _file(dir_entry.path, entry)
             return
-        entry.type, entry.linkname = tarfile.LNKTYPE, first
+        entry.type = tarfile.LNKTYPE
+        entry.linkname = first
         yield entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
         return
     if stat.S_ISDIR(st.st_mode):

@@ -124,7 +124,8 @@ def _route_of(request: web.Request) -> str:
 
 
 def _check_version(request: web.Request) -> None:
-    version, text = version_of(request), request.match_info.get("version")
+    version = version_of(request)
+    text = request.match_info.get("version")
     if version > parse_version(NEWEST):
         raise BadRequest(f"client version {text} is too new. Maximum supported API version is {NEWEST}")
     if version < parse_version(OLDEST):

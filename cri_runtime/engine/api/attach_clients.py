@@ -30,7 +30,9 @@ class HijackedClient:
     """A hijacked connection. EOF on its input does not close it, because clients half-close early."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tty: bool) -> None:
-        self._reader, self._writer, self._tty = reader, writer, tty
+        self._reader = reader
+        self._writer = writer
+        self._tty = tty
         self._socket = writer.get_extra_info("socket")
         self._is_head_read = False
 

@@ -62,8 +62,11 @@ async def build(request: web.Request) -> web.StreamResponse:
 
 
 async def _build(request: web.Request, lines: JsonLinesResponse) -> None:
-    engine, start, query = engine_of(request), _start_of(request), request.query
-    body, remote = request.content.iter_chunked(_CHUNK_BYTES), query.get("remote", "")
+    engine = engine_of(request)
+    start = _start_of(request)
+    query = request.query
+    body = request.content.iter_chunked(_CHUNK_BYTES)
+    remote = query.get("remote", "")
     if (version := query.get("version") or "1") not in ("1", "2"):
         raise BadRequest(f"invalid version {version}")
     outputs = _json(request, "outputs", list[BuildOutput]) or []

@@ -41,8 +41,10 @@ routes = web.RouteTableDef()
 async def create(request: web.Request) -> web.Response:
     body = await body_of(request, ContainerCreate)
     config = decode(body, Config)  # without the two other parts, which are stored separately
-    host, endpoints = body["HostConfig"], body["NetworkingConfig"]["EndpointsConfig"] or {}
-    name, platform = request.query.get("name", ""), request.query.get("platform", "")
+    host = body["HostConfig"]
+    endpoints = body["NetworkingConfig"]["EndpointsConfig"] or {}
+    name = request.query.get("name", "")
+    platform = request.query.get("platform", "")
     container, warnings = await engine_of(request).containers.create(name, config, host, endpoints, platform)
     discarded_input(request).extend(
         option for endpoint in endpoints.values() for option in unsupported_options(endpoint)
@@ -52,7 +54,9 @@ async def create(request: web.Request) -> web.Response:
 
 @routes.get("/containers/json")
 async def list_containers(request: web.Request) -> web.Response:
-    engine, filters, limit = engine_of(request), filters_of(request, views.FILTERS), int_param(request, "limit") or 0
+    engine = engine_of(request)
+    filters = filters_of(request, views.FILTERS)
+    limit = int_param(request, "limit") or 0
     views.check_filters(filters)
     is_all = bool_param(request, "all") or limit > 0 or any(name in filters for name in ("status", "before", "since"))
     image_ids = await _descendants(engine, filters) if "ancestor" in filters else []
@@ -92,7 +96,9 @@ async def sizes(engine: Engine, container: Container) -> dict[str, int]:
 
 @routes.get("/containers/{name}/json")
 async def inspect(request: web.Request) -> web.Response:
-    engine, container, layout = engine_of(request), container_of(request), ContainerLayout()
+    engine = engine_of(request)
+    container = container_of(request)
+    layout = ContainerLayout()
     with suppress(CallFailed):  # its attempt is being replaced
         layout = await engine.runtime.layout(container.cri_id)
     document = views.to_inspect_response(
@@ -157,10 +163,12 @@ async def update(request: web.Request) -> web.Response:
 @routes.post("/containers/{name}/wait")
 async def wait(request: web.Request) -> web.StreamResponse:
     """Wait for a condition. The headers are sent immediately: they signal that the client may start the container."""
-    container, condition = container_of(request), request.query.get("condition") or "not-running"
+    container = container_of(request)
+    condition = request.query.get("condition") or "not-running"
     if condition not in ("not-running", "next-exit", "removed"):
         raise BadRequest(f'invalid condition: "{condition}"')
-    met, lines = engine_of(request).containers.wait(container, condition), JsonLinesResponse(request)
+    met = engine_of(request).containers.wait(container, condition)
+    lines = JsonLinesResponse(request)
     try:
         await lines.begin()
         await met
@@ -181,8 +189,11 @@ async def remove(request: web.Request) -> web.Response:
 
 @routes.post("/containers/prune")
 async def prune(request: web.Request) -> web.Response:
-    engine, filters = engine_of(request), filters_of(request, ("label", "label!", "until"))
-    removed, freed, until = [], 0, filters.until()
+    engine = engine_of(request)
+    filters = filters_of(request, ("label", "label!", "until"))
+    removed = []
+    freed = 0
+    until = filters.until()
     for container in engine.containers.all():
         is_selected = container.created_ns < until and filters.has_labels(container.labels)
         if is_selected and not container.is_running:

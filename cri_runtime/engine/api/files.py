@@ -17,7 +17,8 @@ routes = web.RouteTableDef()
 @routes.get("/containers/{name}/archive")
 async def get_archive(request: web.Request) -> web.StreamResponse:
     """Send a path as a tar archive. For HEAD, send only its metadata."""
-    container, path = container_of(request), request.query.get("path", "")
+    container = container_of(request)
+    path = request.query.get("path", "")
     async with engine_of(request).streams.files.root_of(container) as root:
         stat = stat_of(container, root, path)
         headers = {"X-Docker-Container-Path-Stat": base64.b64encode(json.dumps(stat).encode()).decode()}
@@ -31,11 +32,13 @@ async def get_archive(request: web.Request) -> web.StreamResponse:
 @routes.put("/containers/{name}/archive")
 async def put_archive(request: web.Request) -> web.Response:
     """Extract an archive. It is received in full first, so an interrupted upload changes nothing."""
-    container, path = container_of(request), request.query.get("path", "")
+    container = container_of(request)
+    path = request.query.get("path", "")
     with tempfile.TemporaryFile(dir=container.directory) as archive:
         async for chunk in request.content.iter_any():
             archive.write(chunk)
-        as_user, replace = bool_param(request, "copyUIDGID"), not bool_param(request, "noOverwriteDirNonDir")
+        as_user = bool_param(request, "copyUIDGID")
+        replace = not bool_param(request, "noOverwriteDirNonDir")
         await engine_of(request).streams.files.put(container, path, archive, as_user, replace)
     _publish(request, container, "extract-to-dir")
     return web.Response()

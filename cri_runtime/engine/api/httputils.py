@@ -20,7 +20,8 @@ T = TypeVar("T")
 NEWEST, OLDEST = "1.51", "1.24"
 """The range of supported API versions. Newer clients negotiate down."""
 ENGINE = web.AppKey("engine", Engine)
-RAW, MULTIPLEXED = "application/vnd.docker.raw-stream", "application/vnd.docker.multiplexed-stream"
+RAW = "application/vnd.docker.raw-stream"
+MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 
 
 def engine_of(request: web.Request) -> Engine:

@@ -35,7 +35,8 @@ IMAGE_CONFIG_FIELDS = (
 
 @routes.get("/images/json")
 async def _list(request: web.Request) -> web.Response:
-    filters, version = filters_of(request, listing.LIST_FILTERS), version_of(request)
+    filters = filters_of(request, listing.LIST_FILTERS)
+    version = version_of(request)
     if version < (1, 41) and (pattern := request.query.get("filter")):
         filters = Filters({name: filters.get(name) for name in listing.LIST_FILTERS} | {"reference": [pattern]})
     return json_response(
@@ -92,7 +93,8 @@ async def _prune(request: web.Request) -> web.Response:
 
 @routes.post("/images/create")
 async def _create(request: web.Request) -> web.StreamResponse:
-    engine, query = engine_of(request), request.query
+    engine = engine_of(request)
+    query = request.query
     platform = registries.platform_of(query.get("platform", ""))
     if query.get("fromImage"):
         reference = names.reference_of(query["fromImage"], query.get("tag", ""))
@@ -129,7 +131,8 @@ async def _load(request: web.Request) -> web.StreamResponse:
 async def _commit(request: web.Request) -> web.Response:
     engine = engine_of(request)
     container = engine.containers.find(request.query.get("container", ""))
-    new, config = _new_image(request, "comment"), await body_of(request, Config)
+    new = _new_image(request, "comment")
+    config = await body_of(request, Config)
     discarded_input(request).extend(name for name, value in config.items() if value and name not in IMAGE_CONFIG_FIELDS)
     return json_response(
         {"Id": await archives.commit(engine, container, new, config, bool_param(request, "pause", True))}, 201

@@ -30,7 +30,8 @@ FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 @routes.get("/networks")
 @routes.get("/networks/")
 async def list_networks(request: web.Request) -> web.Response:
-    networks, filters = engine_of(request).networks, filters_of(request, FILTERS)
+    networks = engine_of(request).networks
+    filters = filters_of(request, FILTERS)
     for kind in set(filters.get("type")) - {"builtin", "custom"}:
         raise BadRequest(f"invalid filter: 'type'='{kind}'")
     is_dangling = filters.flag("dangling")
@@ -61,7 +62,9 @@ async def create(request: web.Request) -> web.Response:
 @routes.post("/networks/prune")
 async def prune(request: web.Request) -> web.Response:
     filters = filters_of(request, ("label", "label!", "until"))
-    engine, until, removed = engine_of(request), filters.until(), []
+    engine = engine_of(request)
+    until = filters.until()
+    removed = []
     for network in engine.networks.catalog.all():
         if engine.networks.is_dangling(network) and network.created_at < until and filters.has_labels(network.labels):
             await shielded(engine.networks.remove(network.id))
@@ -72,7 +75,8 @@ async def prune(request: web.Request) -> web.Response:
 
 @routes.get("/networks/{name:.+}")
 async def inspect(request: web.Request) -> web.Response:
-    networks, name = engine_of(request).networks, request.match_info["name"]
+    networks = engine_of(request).networks
+    name = request.match_info["name"]
     if request.query.get("scope", "") not in ("", "local"):
         raise NotFound(f"network {name} not found")
     return json_response(_document(networks.catalog.find(name), networks))
@@ -86,7 +90,8 @@ async def remove(request: web.Request) -> web.Response:
 
 @routes.post("/networks/{name:.+}/connect")
 async def connect(request: web.Request) -> web.Response:
-    engine, body = engine_of(request), await body_of(request, NetworkConnect)
+    engine = engine_of(request)
+    body = await body_of(request, NetworkConnect)
     discarded_input(request).extend(endpoints.unsupported_options(body["EndpointConfig"]))
     container = engine.containers.find(body["Container"])
     async with engine.containers.locked(container):
@@ -96,7 +101,8 @@ async def connect(request: web.Request) -> web.Response:
 
 @routes.post("/networks/{name:.+}/disconnect")
 async def disconnect(request: web.Request) -> web.Response:
-    engine, body = engine_of(request), await body_of(request, NetworkDisconnect)
+    engine = engine_of(request)
+    body = await body_of(request, NetworkDisconnect)
     container = engine.containers.find(body["Container"])
     async with engine.containers.locked(container):
         await shielded(engine.networks.disconnect(container, request.match_info["name"]))
@@ -105,7 +111,8 @@ async def disconnect(request: web.Request) -> web.Response:
 
 @routes.delete("/containers/{name}/{alias}")
 async def remove_link(request: web.Request) -> web.Response:
-    engine, container = engine_of(request), container_of(request)
+    engine = engine_of(request)
+    container = container_of(request)
     async with engine.containers.locked(container):
         engine.networks.unlink(container, request.match_info["alias"])
     return no_content()

@@ -92,7 +92,8 @@ async def create_exec(request: web.Request) -> web.Response:
 @routes.post("/exec/{id}/start")
 async def start_exec(request: web.Request) -> web.StreamResponse:
     """Start an exec instance, attached or detached."""
-    options, commands = await body_of(request, ExecStart), engine_of(request).streams.execs
+    options = await body_of(request, ExecStart)
+    commands = engine_of(request).streams.execs
     command = _exec_of(request)
     command.config["ConsoleSize"] = options["ConsoleSize"] or command.config["ConsoleSize"]
     if options["Detach"]:
@@ -147,7 +148,8 @@ async def logs(request: web.Request) -> web.StreamResponse:
 
 
 def _parse_log_options(request: web.Request, container: Container) -> LogOptions:
-    tail, config = request.query.get("tail", ""), container.config
+    tail = request.query.get("tail", "")
+    config = container.config
     details = details_of(container.host["LogConfig"]["Config"] or {}, config["Labels"] or {}, config["Env"] or [])
     return LogOptions(
         _outputs(request),
@@ -162,11 +164,9 @@ def _parse_log_options(request: web.Request, container: Container) -> LogOptions
 @routes.get("/containers/{name}/stats")
 async def stats(request: web.Request) -> web.StreamResponse:
     """Send a container's resource usage every second, or once. A single response takes two samples unless one-shot."""
-    container, stream, one_shot = (
-        container_of(request),
-        bool_param(request, "stream", True),
-        bool_param(request, "one-shot"),
-    )
+    container = container_of(request)
+    stream = bool_param(request, "stream", True)
+    one_shot = bool_param(request, "one-shot")
     if stream and one_shot:
         raise BadRequest("cannot have stream=true and one-shot=true")
     async with aclosing(engine_of(request).streams.stats_of(container)) as samples:

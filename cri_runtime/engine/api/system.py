@@ -111,7 +111,8 @@ async def _info(request: web.Request) -> web.Response:
 
 
 def _host_info() -> JsonObject:
-    system, distribution = os.uname(), {}
+    system = os.uname()
+    distribution = {}
     with suppress(OSError):
         distribution = platform.freedesktop_os_release()
     return {
@@ -145,7 +146,8 @@ def _limits() -> JsonObject:
 
 @routes.get("/system/df")
 async def _disk_usage(request: web.Request) -> web.Response:
-    engine, kinds = engine_of(request), request.query.getall("type", _KINDS)
+    engine = engine_of(request)
+    kinds = request.query.getall("type", _KINDS)
     for unknown in set(kinds) - set(_KINDS):
         raise BadRequest(f"unknown object type: {unknown}")
     usage: JsonObject = {"LayersSize": 0, **dict.fromkeys(("Images", "Containers", "Volumes", "BuildCache"))}

@@ -22,7 +22,8 @@ routes = web.RouteTableDef()
 
 @routes.get("/volumes")
 async def _list(request: web.Request) -> web.Response:
-    volumes, filters = engine_of(request).volumes, filters_of(request, ("dangling", "driver", "label", "name"))
+    volumes = engine_of(request).volumes
+    filters = filters_of(request, ("dangling", "driver", "label", "name"))
     dangling = filters.flag("dangling")
     documents = [
         volume.document

@@ -15,7 +15,8 @@ from knarr.cri_runtime.images.docker_format import familiar
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
 
-_RED, _PLAIN = "\x1b[91m", "\x1b[0m"
+_RED = "\x1b[91m"
+_PLAIN = "\x1b[0m"
 
 
 class CommandFailed(EngineError):
@@ -40,7 +41,8 @@ async def build(
     A ``quiet`` build sends only the image's id, or everything if it fails. Raises EngineError, CallFailed, ImageError.
     """
     pending: list[JsonMessage] = [{"stream": f"[Warning] {text}\n"} for text in warnings]
-    latest, exited = "", None
+    latest = ""
+    exited = None
     with ExitStack() as stack:
         if remote:
             file = await builder.fetch(engine, stack, remote)

@@ -44,7 +44,10 @@ class Attempts:
     ) -> None:
         self._engine_socket = engine_socket
         self._sharing = sharing
-        self._runtime, self._cri, self.volumes, self.networks = runtime, runtime.cri, volumes, networks
+        self._runtime = runtime
+        self._cri = runtime.cri
+        self.volumes = volumes
+        self.networks = networks
         self._activation_metadata = [(extensions.EXIT_HANDLER, json.dumps(program))]
 
     async def create_first(self, container: Container) -> None:

@@ -190,7 +190,8 @@ class Containers(Lifecycle):
 
     def rename(self, container: Container, name: str) -> None:
         """Rename a container. Its sandbox keeps the old name until the next start."""
-        old_name, name = container.name, name.removeprefix("/")
+        old_name = container.name
+        name = name.removeprefix("/")
         if name == old_name:
             raise BadRequest("Renaming a container with the same name as its current name")
         check_name(name, self._names())

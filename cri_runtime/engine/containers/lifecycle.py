@@ -103,7 +103,10 @@ class Lifecycle:
         self, runtime: Runtime, table: dict[str, Container], attempts: Attempts, events: Events, pending: Journal
     ) -> None:
         self._pending = pending
-        self._runtime, self._table, self._attempts, self._events = runtime, table, attempts, events
+        self._runtime = runtime
+        self._table = table
+        self._attempts = attempts
+        self._events = events
         self.observers: list[Observer] = []
         self._waiters: dict[asyncio.Future[None], tuple[Container, str]] = {}
         self._restarts: dict[Container, asyncio.TimerHandle] = {}
@@ -139,7 +142,9 @@ class Lifecycle:
             if container.is_removing or container.id in self._pending:
                 raise Conflict("container is marked for removal and cannot be started")
             state = container.state
-            state.stopped_at, state.restarts, state.delay_ms = 0, 0, 0
+            state.stopped_at = 0
+            state.restarts = 0
+            state.delay_ms = 0
             try:
                 await self._start(container)
             except EngineError:
@@ -159,7 +164,8 @@ class Lifecycle:
             await container.commit_state()  # the next engine needs the ports and restart count
             await self._attempts.start(container)
         except EXPECTED_ERRORS as err:
-            error, failure = to_engine_error(err), self._runtime.start_failure(err)
+            error = to_engine_error(err)
+            failure = self._runtime.start_failure(err)
             text, state.exit_code = container_error(failure, str(error), container.command[0])
             state.error, state.finished_at = text, time.time_ns()
             raise (type(error) if state.exit_code == CANNOT_START else BadRequest)(text) from err
@@ -170,7 +176,10 @@ class Lifecycle:
 
     def _mark_running(self, container: Container, status: cri.ContainerStatus, process: Process) -> None:
         state = container.state
-        state.status, state.exit_code, state.error, state.is_oom_killed = "running", 0, "", False
+        state.status = "running"
+        state.exit_code = 0
+        state.error = ""
+        state.is_oom_killed = False
         container.set_process(status, *process)
         for observer in self.observers:
             observer.started(container)
@@ -207,7 +216,8 @@ class Lifecycle:
             if container.cri_id:
                 status, process = await self._runtime.status(container.cri_id)
                 if status.state == cri.CONTAINER_CREATED and container.is_running:  # a power failure lost the start
-                    status.state, status.exit_code = cri.CONTAINER_EXITED, LOST_CODE
+                    status.state = cri.CONTAINER_EXITED
+                    status.exit_code = LOST_CODE
                     status.finished_at = max(self._runtime.started_at - 1, 0)
                 return status, process
         except CallFailed as err:
@@ -217,12 +227,16 @@ class Lifecycle:
         return cri.ContainerStatus(state=cri.CONTAINER_EXITED, exit_code=128 + signal.SIGKILL), Process()
 
     def _record_exit(self, container: Container, status: cri.ContainerStatus) -> None:
-        state, container.pid, container.interceptor = container.state, 0, ""
+        state = container.state
+        container.pid = 0
+        container.interceptor = ""
         state.started_at, state.finished_at = (
             status.started_at or state.started_at,
             status.finished_at or time.time_ns(),
         )
-        state.status, state.exit_code, state.is_oom_killed = "exited", status.exit_code, status.reason == "OOMKilled"
+        state.status = "exited"
+        state.exit_code = status.exit_code
+        state.is_oom_killed = status.reason == "OOMKilled"
         if state.is_oom_killed:
             self.announce(container, "oom", state.finished_at)
         seconds = str((state.finished_at - state.started_at) // 10**9)

@@ -18,7 +18,8 @@ class VolumeSharing:
     """``table`` holds the containers by ID. The methods do nothing on a node where keep-id has no effect."""
 
     def __init__(self, volumes: Volumes, table: Mapping[str, Container]) -> None:
-        self._volumes, self._table = volumes, table
+        self._volumes = volumes
+        self._table = table
         self._locks = KeyedLocks()
 
     @asynccontextmanager

@@ -168,7 +168,8 @@ async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> A
     if not names:
         raise NotFound(f"An image does not exist locally with the tag: {reference.familiar}")
     for name, image_id in names:
-        target, digest = reference_of(name), ""
+        target = reference_of(name)
+        digest = ""
         try:
             async for progress in engine.images.Push(pb.PushRequest(image=name, auth=login)):
                 digest = progress.result or digest

@@ -78,12 +78,14 @@ def convert(old: Document, image: Document, directory: Path) -> None:
 
 def annotation(container: Container) -> str:
     """The container's settings as JSON, in both formats. Pure."""
-    config, host = container.config, container.host
+    config = container.config
+    host = container.host
     old = {field: config.get(name) for name, field in _CONFIG.items()} | {
         field: host.get(name) for name, field in _HOST.items()
     }
     del old["pid"]  # the first engine would read it as the container's process ID
-    policy, retries = host["RestartPolicy"]["Name"], host["RestartPolicy"]["MaximumRetryCount"]
+    policy = host["RestartPolicy"]["Name"]
+    retries = host["RestartPolicy"]["MaximumRetryCount"]
     restart = f"{policy}:{retries}" if retries else policy
     old |= {
         "network": old["network"] if old["network"] in ("bridge", "host") or container.joined else "none",

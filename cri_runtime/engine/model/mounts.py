@@ -93,7 +93,9 @@ def parse_bind(text: str) -> Mount:
 
 
 def _parse_mount(spec: MountSpec) -> MountRequest:
-    kind, source, readonly = spec["Type"], spec["Source"], spec["ReadOnly"]
+    kind = spec["Type"]
+    source = spec["Source"]
+    readonly = spec["ReadOnly"]
     invalid = f'invalid mount config for type "{kind}": '
     if kind in ("image", "cluster", "npipe"):
         raise Unsupported(f"{invalid}use bind, volume or tmpfs")
@@ -127,7 +129,8 @@ def _parse_mount(spec: MountSpec) -> MountRequest:
             raise BadRequest(f"{invalid}bind source path does not exist: {source}")
         return MountRequest(Mount(kind, target, source, readonly, propagation=propagation))
     volume = spec["VolumeOptions"] or zero_value(VolumeOptions)
-    driver, subpath = volume["DriverConfig"] or zero_value(DriverConfig), volume["Subpath"]
+    driver = volume["DriverConfig"] or zero_value(DriverConfig)
+    subpath = volume["Subpath"]
     _check_driver(driver["Name"])
     if readonly and not source:
         raise BadRequest(f"{invalid}must not set ReadOnly mode when using anonymous volumes")
@@ -168,7 +171,8 @@ def _target(path: str, context: str = "") -> str:
 
 def with_shm(container: Container) -> list[Mount]:
     """Return a container's mounts, plus a tmpfs for /dev/shm if it needs a size other than the pod's default."""
-    host, mounts = container.host, container.mounts
+    host = container.host
+    mounts = container.mounts
     is_shared = host["IpcMode"] not in ("private", "none")
     if host["ShmSize"] == SHM_BYTES or is_shared or any(mount.target == "/dev/shm" for mount in mounts):
         return mounts

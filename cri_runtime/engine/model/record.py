@@ -28,7 +28,9 @@ from knarr.storage.stored_records import from_stored
 
 log = logging.getLogger(__name__)
 
-LOG_NAME, SETTINGS, STATE = "container.log", "settings.json", "state.json"
+LOG_NAME = "container.log"
+SETTINGS = "settings.json"
+STATE = "state.json"
 Document = dict[str, Any]
 """JSON without a type: a response that is being built, or a stored record that is being read."""
 NamespaceMode = Literal["NetworkMode", "PidMode", "IpcMode"]
@@ -134,7 +136,9 @@ class Container:
 
     def set_process(self, status: cri.ContainerStatus, pid: int, cgroup: str) -> None:
         """Record the first process of the running attempt."""
-        self.pid, self.cgroup, self.state.started_at = pid, cgroup, status.started_at
+        self.pid = pid
+        self.cgroup = cgroup
+        self.state.started_at = status.started_at
         self.interceptor = status.message if status.reason == interception.REASON else ""
 
     @property

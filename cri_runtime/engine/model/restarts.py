@@ -18,7 +18,8 @@ NEVER = 1 << 62
 
 def check_policy(policy: RestartPolicy) -> None:
     """Raises BadRequest for an invalid RestartPolicy."""
-    name, retries = policy["Name"], policy["MaximumRetryCount"]
+    name = policy["Name"]
+    retries = policy["MaximumRetryCount"]
     if name not in ("", *POLICIES):
         known = "'no', 'always', 'on-failure', or 'unless-stopped'"
         raise BadRequest(f"invalid restart policy: unknown policy '{name}'; use one of {known}")

@@ -21,7 +21,8 @@ from knarr.cri_runtime.pod.extensions import LIMITS
 from knarr.cri_runtime.pod.signals import number_of
 from knarr.formats.units import parse_size
 
-MEMORY_MIN, SHM_BYTES = 6 << 20, 64 << 20
+MEMORY_MIN = 6 << 20
+SHM_BYTES = 64 << 20
 CPU_TIME_MIN_US, CPU_PERIOD_MAX_US = 1000, 1_000_000
 LOG_SIZE, LOG_FILES = "20m", "5"
 """The limits of Docker's log driver ``local``. Here they also apply to ``json-file``, which has none in Docker."""
@@ -32,7 +33,8 @@ DRIVER_OPTIONS = {
     "json-file": (*_LOCAL_OPTIONS, "labels", "labels-regex", "env", "env-regex", "tag"),
 }
 """The log options that Docker accepts."""
-TRUE, FALSE = ("1", "t", "true"), ("0", "f", "false")
+TRUE = ("1", "t", "true")
+FALSE = ("0", "f", "false")
 SECURITY_SWITCHES = ("no-new-privileges", "writable-cgroups")
 HEALTH_TIMES: Final = ("Interval", "Timeout", "StartPeriod", "StartInterval")
 HOST_CONFIG = schema_of(HostConfig)
@@ -45,9 +47,11 @@ def merge_image_config(config: Config, oci_config: Mapping[str, object], id: str
     image = decode(oci_config, Config)
     names = {entry.partition("=")[0] for entry in config["Env"] or ()}
     env = [*(config["Env"] or ()), *(entry for entry in image["Env"] or () if entry.partition("=")[0] not in names)]
-    entrypoint, cmd = config["Entrypoint"], config["Cmd"]
+    entrypoint = config["Entrypoint"]
+    cmd = config["Cmd"]
     if not entrypoint:
-        entrypoint, cmd = image["Entrypoint"] if entrypoint is None else entrypoint, cmd or image["Cmd"]
+        entrypoint = image["Entrypoint"] if entrypoint is None else entrypoint
+        cmd = cmd or image["Cmd"]
     entrypoint = None if entrypoint == [""] else entrypoint
     if not (entrypoint or cmd):
         raise BadRequest("no command specified")
@@ -154,7 +158,9 @@ def check_host(host: HostConfig) -> None:
 
 def check_resources(host: HostConfig) -> None:
     """Raises BadRequest for limits that are impossible, or contradict each other."""
-    memory, swap, cpus = host["Memory"], host["MemorySwap"], os.cpu_count() or 1
+    memory = host["Memory"]
+    swap = host["MemorySwap"]
+    cpus = os.cpu_count() or 1
     if memory and memory < MEMORY_MIN:
         raise BadRequest("Minimum memory limit allowed is 6MB")
     if 0 < swap < memory:
@@ -189,7 +195,8 @@ def with_log_defaults(host: HostConfig, size: str, files: str) -> HostConfig:
 
 def _check_log_options(host: HostConfig) -> None:
     _, files = log_limits(host)
-    driver, options = host["LogConfig"]["Type"], host["LogConfig"]["Config"]
+    driver = host["LogConfig"]["Type"]
+    options = host["LogConfig"]["Config"]
     if driver == "none":
         return
     if unknown := options.keys() - {*DRIVER_OPTIONS[driver]}:
@@ -209,7 +216,8 @@ def _check_log_options(host: HostConfig) -> None:
 
 def log_limits(host: HostConfig) -> tuple[int, int]:
     """The size at which the log is rotated (0: never), and how many files are kept. Raises BadRequest."""
-    driver, options = host["LogConfig"]["Type"], host["LogConfig"]["Config"]
+    driver = host["LogConfig"]["Type"]
+    options = host["LogConfig"]["Config"]
     if driver not in LOG_DRIVERS:
         raise BadRequest(f"logger: no log driver named '{driver}' is registered")
     size = options.get("max-size", LOG_SIZE)

@@ -35,9 +35,11 @@ def exec_error(failure: StartFailure, message: str, program: str, cwd: str) -> t
         case StartFailure.UNKNOWN_USER:
             return f"unable to find user {failure.user}: no matching entries in passwd file", code
         case StartFailure.PROGRAM_NOT_FOUND if "/" in program:
-            message, code = f'exec: "{program}": stat {program}: no such file or directory', NOT_FOUND
+            message = f'exec: "{program}": stat {program}: no such file or directory'
+            code = NOT_FOUND
         case StartFailure.PROGRAM_NOT_FOUND:
-            message, code = f'exec: "{program}": executable file not found in $PATH', NOT_FOUND
+            message = f'exec: "{program}": executable file not found in $PATH'
+            code = NOT_FOUND
         case StartFailure.NOT_EXECUTABLE if failure.errno:
             message = f'exec: "{program}": {_reason(failure)}'
         case StartFailure.WORKING_DIRECTORY if failure.errno:

@@ -18,7 +18,8 @@ from knarr.cri_runtime.pod import extensions, signals
 from knarr.protos.cri import runtime_pb2 as cri
 
 STOP_TIMEOUT_S = 10
-ID_LABEL, NAME_LABEL = "dev.knarr/container", "dev.knarr/container-name"
+ID_LABEL = "dev.knarr/container"
+NAME_LABEL = "dev.knarr/container-name"
 NAMESPACE = "ctl-container"
 CPU_PERIOD_US = 100_000
 PROTOCOLS = ("tcp", "udp", "sctp")
@@ -89,7 +90,8 @@ def container_config(
     container: Container, attempt: int, wiring: SandboxConnections, mounts: Sequence[Mount], groups: Sequence[int]
 ) -> cri.ContainerConfig:
     """The container of one attempt. Each of ``mounts`` has its source on the node. Raises BadRequest."""
-    settings, host = container.config, container.host
+    settings = container.config
+    host = container.host
     pairs = (entry.partition("=") for entry in (*wiring.env, *(settings["Env"] or ())))
     env = {name: value if equals else None for name, equals, value in pairs}
     stop_signal: Any = signals.to_cri(parse_signal(settings["StopSignal"])) if settings["StopSignal"] else 0
@@ -130,7 +132,8 @@ def container_config(
     config.linux.security_context.CopyFrom(_security(container, wiring, groups))
     if wiring.pid_target:
         options = config.linux.security_context.namespace_options
-        options.pid, options.target_id = cri.TARGET, wiring.pid_target
+        options.pid = cri.TARGET
+        options.target_id = wiring.pid_target
     return config
 
 
@@ -178,7 +181,8 @@ def _submounts(host: HostConfig, mounts: Sequence[Mount]) -> dict[str, str]:
     """The annotation SUBMOUNTS. The mounts below a read-only mount are read-only, unless its BindOptions opt out."""
     modes = {mount.target: "readonly" for mount in mounts if mount.readonly}
     for mount in host["Mounts"] or ():
-        options, target = mount["BindOptions"], clean_path(mount["Target"])
+        options = mount["BindOptions"]
+        target = clean_path(mount["Target"])
         if options and options["NonRecursive"]:
             modes[target] = "disabled"
         elif options and options["ReadOnlyNonRecursive"]:
@@ -188,7 +192,9 @@ def _submounts(host: HostConfig, mounts: Sequence[Mount]) -> dict[str, str]:
 
 def cdi_names(request: DeviceRequest) -> list[str]:
     """The CDI devices of a DeviceRequest. Raises BadRequest."""
-    driver, ids, count = request["Driver"], request["DeviceIDs"] or [], request["Count"]
+    driver = request["Driver"]
+    ids = request["DeviceIDs"] or []
+    count = request["Count"]
     if driver == "cdi":
         return ids
     if driver not in GPU_KINDS or count > 1024:
@@ -219,7 +225,8 @@ def is_id(text: str) -> bool:
 def _security(
     container: Container, wiring: SandboxConnections, groups: Sequence[int]
 ) -> cri.LinuxContainerSecurityContext:
-    host, options = container.host, security_options(container.host)
+    host = container.host
+    options = security_options(container.host)
     user, _, group = container.config["User"].partition(":")
     user = user or ("0" if group else "")
     is_unconfined = options.get("systempaths") == "unconfined"

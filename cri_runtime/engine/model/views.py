@@ -35,7 +35,8 @@ def to_inspect_response(
     container: Container, layout: ContainerLayout, network: NetworkSettings, exec_ids: list[str]
 ) -> JsonObject:
     """Return the inspect response. ``network`` is the NetworkSettings."""
-    state, pid = container.state, container.pid
+    state = container.state
+    pid = container.pid
     files = {mount.target: mount.source for mount in layout.mounts}
     layers = {"LowerDir": ":".join(layout.lower_dirs), "UpperDir": layout.upper_dir}
     layers |= {"WorkDir": layout.work_dir, "MergedDir": f"/proc/{pid}/root" if pid else ""}
@@ -237,7 +238,8 @@ def matches_filters(
     container: Container, row: ListEntry, filters: Filters, find: Callable[[str], Container], image_ids: list[str]
 ) -> bool:
     """Whether a container and its list entry match the filters. ``image_ids`` are the images matching ``ancestor``."""
-    networks, state = row["NetworkSettings"]["Networks"], container.state
+    networks = row["NetworkSettings"]["Networks"]
+    state = container.state
 
     def has_port(key: Literal["PublicPort", "PrivatePort"]) -> Callable[[str], bool]:
         def test(text: str) -> bool:

@@ -26,7 +26,8 @@ class Bridges:
     """The bridges that are set up, by the id of their network. ``cluster``: the ranges of pods and services."""
 
     def __init__(self, directory: Path, cluster: list[str]) -> None:
-        self._directory, self._cluster = directory, cluster
+        self._directory = directory
+        self._cluster = cluster
         self._active: dict[str, BridgeNetwork] = {}
         self._watched: dict[str, BridgeNetwork] = {}  # the same bridges, by the name of their table
         self._watcher: asyncio.Task[None] | None = None

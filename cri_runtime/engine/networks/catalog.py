@@ -46,7 +46,9 @@ class Catalog:
     """All networks, by name. Operations raise EngineError and OSError."""
 
     def __init__(self, runtime: Runtime, directory: Path, events: Events) -> None:
-        self._runtime, self._directory, self._events = runtime, directory, events
+        self._runtime = runtime
+        self._directory = directory
+        self._events = events
         config = runtime.config
         self.cluster: list[str] = config["cluster_cidr"].split(",")
         """The cluster's address ranges, starting with the pod range."""
@@ -78,7 +80,8 @@ class Catalog:
 
     def get(self, name: str) -> Network | None:
         """The network with exactly this name."""
-        network, config = self._by_name.get(name), self._runtime.config
+        network = self._by_name.get(name)
+        config = self._runtime.config
         if network and name in POD_NETWORKS and not network.pools and not config["cni_conf_dir"]:
             # The control plane may give the runtime its range at any time.
             cidr = config["pod_cidr"] or files.read(f"{config['root']}/pod-cidr").strip()

@@ -12,14 +12,19 @@ from knarr.cri_runtime.engine.model.request_types import NetworkCreate
 from knarr.cri_runtime.linux.links import Prefix
 from knarr.cri_runtime.network.types import Subnet, UserNetwork
 
-BRIDGE, CLUSTER, HOST, NONE = "bridge", "knarr", "host", "none"
+BRIDGE = "bridge"
+CLUSTER = "knarr"
+HOST = "host"
+NONE = "none"
 PREDEFINED = {BRIDGE: "bridge", CLUSTER: "bridge", HOST: "host", NONE: "null"}
 """The networks that always exist, and their drivers."""
 POD_NETWORKS = (BRIDGE, CLUSTER)
 """Both are the runtime's pod network. The second also resolves the names of containers and of cluster services."""
 
-NAME, MTU = "com.docker.network.bridge.name", "com.docker.network.driver.mtu"
-ICC, MASQUERADE = "com.docker.network.bridge.enable_icc", "com.docker.network.bridge.enable_ip_masquerade"
+NAME = "com.docker.network.bridge.name"
+MTU = "com.docker.network.driver.mtu"
+ICC = "com.docker.network.bridge.enable_icc"
+MASQUERADE = "com.docker.network.bridge.enable_ip_masquerade"
 HOST_BINDING = "com.docker.network.bridge.host_binding_ipv4"
 OPTIONS = (NAME, MTU, ICC, MASQUERADE, HOST_BINDING)
 """The driver options that are implemented."""
@@ -117,7 +122,8 @@ def from_request(request: NetworkCreate, id: str, now_ns: int) -> Network:
     ]
     if errors := [error for pool in requested if pool for error in _pool_errors(pool)]:
         raise BadRequest(f"invalid network config:\n{join_errors(errors)}")
-    pools, automatic = [], []
+    pools = []
+    automatic = []
     for version in (4, 6) if request["EnableIPv6"] else (4,):
         match [pool for pool in requested if pool and ip_network(pool["Subnet"]).version == version]:
             case []:
@@ -152,7 +158,9 @@ def join_errors(errors: Sequence[str]) -> str:
 
 
 def _check_kind(request: NetworkCreate) -> None:
-    name, driver, ipam = request["Name"], request["Driver"] or "bridge", request["IPAM"]["Driver"] or "default"
+    name = request["Name"]
+    driver = request["Driver"] or "bridge"
+    ipam = request["IPAM"]["Driver"] or "default"
     if name in PREDEFINED or name == "default":
         raise Forbidden(f"operation is not permitted on predefined {name} network ")
     if not name.strip():
@@ -215,7 +223,8 @@ def _auxiliary(pool: Pool) -> list[str]:
 
 def with_gateway(pool: Pool) -> Pool:
     """The pool with a gateway: by default its first address that is not reserved."""
-    subnet, reserved = ip_network(pool["Subnet"]), set(map(ip_address, _auxiliary(pool)))
+    subnet = ip_network(pool["Subnet"])
+    reserved = set(map(ip_address, _auxiliary(pool)))
     first = next((address for address in subnet.hosts() if address not in reserved), subnet[1])
     return pool | {"Gateway": pool.get("Gateway", str(first))}
 

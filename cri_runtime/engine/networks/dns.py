@@ -95,7 +95,8 @@ class _NamespaceUpstream(Upstream):
 
     def __init__(self, netns: Path, servers: Sequence[str]) -> None:
         super().__init__(resolver.NODE)
-        self._netns, self._addresses = netns, [address for address in servers if address != DNS_ADDRESS]
+        self._netns = netns
+        self._addresses = [address for address in servers if address != DNS_ADDRESS]
 
     def servers(self) -> list[str]:
         return self._addresses
@@ -110,7 +111,8 @@ class _Forwarder(Upstream):
 
     def __init__(self, netns: Path, view: Callable[[], View]) -> None:
         super().__init__(resolver.NODE)
-        self._netns, self._view = netns, view
+        self._netns = netns
+        self._view = view
 
     async def resolve(self, query: bytes, tcp: bool = False) -> bytes:
         view = self._view()
@@ -127,7 +129,8 @@ class _Forwarder(Upstream):
 
     async def _query_cluster(self, address: str, query: DNSRecord, tcp: bool) -> bytes:
         """Return the cluster's response under the queried name; empty if it is not a cluster name."""
-        question, name = query.q, str(query.q.qname).rstrip(".").lower()
+        question = query.q
+        name = str(query.q.qname).rstrip(".").lower()
         if not (full := to_cluster_name(name)):
             return b""
         query.questions = [DNSQuestion(full, question.qtype)]

@@ -20,7 +20,8 @@ from knarr.cri_runtime.engine.model.response_types import Addresses, EndpointSet
 from knarr.cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, join_errors, try_parse
 from knarr.cri_runtime.linux.links import Address, mac_of
 
-IFNAME, SYSCTLS = "com.docker.network.endpoint.ifname", "com.docker.network.endpoint.sysctls"
+IFNAME = "com.docker.network.endpoint.ifname"
+SYSCTLS = "com.docker.network.endpoint.sysctls"
 SYSCTL = re.compile(r"net\.(ipv4|ipv6)\.(conf|neigh)\.IFNAME\.(\w+)=(.+)", re.IGNORECASE)
 HOST_GATEWAY = "host-gateway"
 HOST_IS_FIXED = "container cannot be disconnected from host network or connected to host network"
@@ -53,7 +54,8 @@ def check_combination(names: Sequence[str]) -> None:
 
 def check_settings(container: Container) -> None:
     """Raises BadRequest for names and addresses that are invalid, or that the network mode rules out."""
-    config, host = container.config, container.host
+    config = container.config
+    host = container.host
     _check_lines(config, host)
     for server in host["Dns"] or ():
         if " " in server or not try_parse(ip_address, server.partition("%")[0]):
@@ -108,7 +110,8 @@ def unsupported_options(endpoint: Endpoint) -> list[str]:
 
 
 def _endpoint_errors(endpoint: Endpoint) -> Iterator[str]:
-    ipam, options = endpoint["IPAMConfig"] or zero_value(EndpointIPAMConfig), endpoint["DriverOpts"] or {}
+    ipam = endpoint["IPAMConfig"] or zero_value(EndpointIPAMConfig)
+    options = endpoint["DriverOpts"] or {}
     for text in (*(endpoint["Aliases"] or ()), *(endpoint["Links"] or ())):
         if not text.isprintable():
             yield f"invalid alias {json.dumps(text)}: remove line breaks and other control characters"

@@ -21,7 +21,8 @@ DNS_LISTEN_PORT = 61053
 
 def hosts(container: Container, base: str, ips: Iterable[str], extra: Iterable[tuple[str, str]]) -> str:
     """Pure: ``base``, a line for each name and address in ``extra``, and the container's own name for its ``ips``."""
-    name, domain = container.config["Hostname"], container.config["Domainname"]
+    name = container.config["Hostname"]
+    domain = container.config["Domainname"]
     full = f"{name}.{domain}" if domain else name
     own_names = f"{full} {full.partition('.')[0]}" if "." in full else full
     lines = [*base.splitlines(), *(f"{ip}\t{names}" for names, ip in extra), *(f"{ip}\t{own_names}" for ip in ips)]
@@ -49,7 +50,8 @@ def update(path: Path, before: str | None, after: str) -> None:
         return
     lines = after.splitlines()
     if before is not None:
-        written, current = before.splitlines(), path.read_text(errors="replace").splitlines()
+        written = before.splitlines()
+        current = path.read_text(errors="replace").splitlines()
         lines = [line for line in lines if line in current or line not in written]
         lines += [line for line in current if line not in written and line not in lines]
     path.write_text("".join(f"{line}\n" for line in lines), "utf-8")
@@ -57,12 +59,11 @@ def update(path: Path, before: str | None, after: str) -> None:
 
 def link_variables(owner: Container, alias: str, target: Container, ip: str) -> Sequence[str]:
     """Pure: the environment that describes a linked container, as ``NAME=VALUE``."""
-    prefix, variables = alias.upper().replace("-", "_"), {"NAME": f"/{owner.name}/{alias}"}
+    prefix = alias.upper().replace("-", "_")
+    variables = {"NAME": f"/{owner.name}/{alias}"}
     for port in sorted(exposed(target.config["ExposedPorts"]), key=lambda port: port.protocol != "tcp"):
-        name, url = (
-            f"PORT_{port.container_port}_{port.protocol.upper()}",
-            f"{port.protocol}://{ip}:{port.container_port}",
-        )
+        name = f"PORT_{port.container_port}_{port.protocol.upper()}"
+        url = f"{port.protocol}://{ip}:{port.container_port}"
         variables.setdefault("PORT", url)
         variables |= {
             name: url,

@@ -35,7 +35,10 @@ class Member:
     def __init__(
         self, container: Container, netns: Path | None, pod_ips: Sequence[str], catalog: Catalog, runtime: Runtime
     ) -> None:
-        self.container, self.netns, self._catalog, self._runtime = container, netns, catalog, runtime
+        self.container = container
+        self.netns = netns
+        self._catalog = catalog
+        self._runtime = runtime
         self.networks: list[Network] = []
         """Its networks, including those that it is joining or leaving. None of them may be removed."""
         self.dns: AsyncExitStack | None = None
@@ -44,7 +47,8 @@ class Member:
         """Whether its connect events have been published."""
         self.files: dict[str, str] = {}
         """What the engine has last written to the files of ``files.NAMES``."""
-        self._sandbox_id, self._pod_ips = container.sandbox_id, list(pod_ips)
+        self._sandbox_id = container.sandbox_id
+        self._pod_ips = list(pod_ips)
         self._ips: dict[str, list[str]] = {}  # by the ID of a user-defined network
         self._publisher: Network | None = None
         self._routed: dict[int, tuple[Network, str]] = {}
@@ -100,7 +104,8 @@ class Member:
             if await self.leave(network):
                 await in_thread(_delete, self.owner(network))
         for network in desired:
-            endpoint, is_missing = self.container.endpoints[network.name], not self.ips(network)
+            endpoint = self.container.endpoints[network.name]
+            is_missing = not self.ips(network)
             if is_missing and network.name in POD_NETWORKS:
                 await self._set_pod_network(True)
             elif is_missing and not network.is_predefined:
@@ -138,7 +143,8 @@ class Member:
 
     def _configure_device(self, network: Network, endpoint: Endpoint, netns: Path) -> None:
         """Set the MAC address, link-local addresses and sysctls of an endpoint's device."""
-        mac, settings = endpoint["MacAddress"], endpoints.sysctls(endpoint)
+        mac = endpoint["MacAddress"]
+        settings = endpoints.sysctls(endpoint)
         link_local = (endpoint["IPAMConfig"] or zero_value(EndpointIPAMConfig))["LinkLocalIPs"] or ()
         if not (mac or link_local or settings):
             return
@@ -159,7 +165,8 @@ class Member:
 
     def _route(self, netns: Path, replaces: bool = True) -> None:
         """Set the default routes. Cluster traffic keeps using the pod network, whose packets must fit into a tunnel."""
-        mtu, self._routed = uplink_mtu() - TUNNEL_BYTES, self._default_routes()
+        mtu = uplink_mtu() - TUNNEL_BYTES
+        self._routed = self._default_routes()
         routes = [
             links.add_route(ip_address(gateway), mtu if network.name in POD_NETWORKS else 0, replaces=replaces)
             for network, gateway in self._routed.values()

@@ -54,7 +54,8 @@ class Networks:
     """The caller holds the lock of the container that it passes. All raise EngineError, CallFailed, OSError."""
 
     def __init__(self, runtime: Runtime, state_dir: Path, table: dict[str, Container], events: Events) -> None:
-        self._runtime, self._table = runtime, table
+        self._runtime = runtime
+        self._table = table
         self.catalog = Catalog(runtime, state_dir / "networks", events)
         self._members: dict[str, Member] = {}  # by the id of the container
         self._reserved = ports.Reservations(self._published_address)
@@ -180,7 +181,8 @@ class Networks:
             with _log_errors(network.name), translate_network_errors():
                 await (await self.catalog.bridge_of(network)).reconcile(live)
         for member in members:
-            self._members[member.container.id], member.is_announced = member, True
+            self._members[member.container.id] = member
+            member.is_announced = True
             self._reserved.restore(member.container.id, member.container.state.ports)
         for member in members:
             with _log_errors(member.container.name):
@@ -390,7 +392,8 @@ class Networks:
     async def _change(
         self, container: Container, new: dict[str, Endpoint], network: Network | None, action: str
     ) -> None:
-        member, old = self._members.get(container.id), container.endpoints
+        member = self._members.get(container.id)
+        old = container.endpoints
         if member and self._uses_cni:
             self._refuse_with_cni("changing the networks of a running container")
         try:
@@ -417,7 +420,8 @@ class Networks:
 
     def settings(self, container: Container) -> NetworkSettings:
         """The NetworkSettings of inspect."""
-        member, settings = self._members.get(container.id), {}
+        member = self._members.get(container.id)
+        settings = {}
         for name, endpoint in container.endpoints.items():
             network = self.catalog.get(name)
             ips = member.ips(network) if member and network else []

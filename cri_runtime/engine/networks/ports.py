@@ -29,7 +29,8 @@ from knarr.linux.host_access import shift_port
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import find_holder, servers
 
-ANYWHERE, IPV6_LOOPBACK = "0.0.0.0", "::1"
+ANYWHERE = "0.0.0.0"
+IPV6_LOOPBACK = "::1"
 TRIES = 100
 """How many times to request a free port from the kernel, which does not know which ports are published."""
 
@@ -68,7 +69,8 @@ def requested_ports(config: Config, host: HostConfig, default_ip: str = "") -> l
     requests: list[tuple[Port, range]] = []
     for name, bindings in (host.get("PortBindings") or {}).items():
         for binding in bindings or [zero_value(PortBinding)]:
-            text, choice = binding.get("HostIp") or default_ip or ANYWHERE, _numbers(binding.get("HostPort", ""))
+            text = binding.get("HostIp") or default_ip or ANYWHERE
+            choice = _numbers(binding.get("HostPort", ""))
             address = try_parse(ip_address, text)
             if address is None or (
                 address.version == 6 and not (address.is_unspecified or str(address) == IPV6_LOOPBACK)
@@ -187,7 +189,8 @@ class Reservations:
 
     def _relay(self, owner: str, port: Port, sockets: ExitStack) -> int:
         """Relay a port of ``::1`` until ``sockets`` closes, and return its number. Raises OSError."""
-        side, endpoint = Side(), (IPV6_LOOPBACK, port.host_port)
+        side = Side()
+        endpoint = (IPV6_LOOPBACK, port.host_port)
         relay = Relay(
             side,
             to_host_port(port).protocol,

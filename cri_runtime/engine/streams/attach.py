@@ -28,7 +28,8 @@ class Console:
     """The streams of one run of a container: the current run, or otherwise the next."""
 
     def __init__(self, runtime: Runtime, container: Container) -> None:
-        self._runtime, self._container = runtime, container
+        self._runtime = runtime
+        self._container = container
         self._tty = container.config["Tty"]
         self._cri_id = ""  # empty until the run begins
         self._buffers: list[OutputBuffer] = []
@@ -127,7 +128,8 @@ class Console:
 
     def _open(self) -> None:
         if not self._is_open:
-            self._opened, self._unused = asyncio.Event(), asyncio.Event()
+            self._opened = asyncio.Event()
+            self._unused = asyncio.Event()
             self._feed = asyncio.create_task(self._read(self._opened, self._unused), name="output")
 
     async def _read(self, opened: asyncio.Event, unused: asyncio.Event) -> None:

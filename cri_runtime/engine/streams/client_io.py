@@ -109,7 +109,8 @@ class DetachKeys:
     """Detects the detach keys in the input. It holds back bytes that may be a prefix of them. Pure."""
 
     def __init__(self, keys: bytes) -> None:
-        self._keys, self._matched = keys, 0
+        self._keys = keys
+        self._matched = 0
 
     def feed(self, data: bytes) -> tuple[bytes, bool]:
         """Return the bytes to forward, and whether the sequence is complete."""

@@ -95,7 +95,8 @@ class Execs:
     """The exec instances of all containers."""
 
     def __init__(self, runtime: Runtime, containers: Lifecycle) -> None:
-        self._runtime, self._containers = runtime, containers
+        self._runtime = runtime
+        self._containers = containers
         self._execs: dict[str, Exec] = {}
         self._swept_at = 0.0
 
@@ -195,21 +196,25 @@ class Execs:
         try:
             code = await self._execute(command, tap, stays)
         except EXPECTED_ERRORS as err:
-            message, config = str(to_engine_error(err)), command.config
+            message = str(to_engine_error(err))
+            config = command.config
             if command.pid:
                 command.failure = f"the runtime has lost the command: {message}"
             else:
                 failure = self._runtime.start_failure(err)
                 command.failure, code = exec_error(failure, message, config["Cmd"][0], config["WorkingDir"])
         finally:
-            command.exit_code, command.link, command.used_at = code, None, time.monotonic()
+            command.exit_code = code
+            command.link = None
+            command.used_at = time.monotonic()
             command.start_attempted.set()
             self.publish(command, "exec_die", exitCode=str(code))
             if tap is not None:
                 tap.end()
 
     async def _execute(self, command: Exec, tap: OutputBuffer | None, stays: bool) -> int:
-        config, tty = command.config, command.config["Tty"]
+        config = command.config
+        tty = command.config["Tty"]
         streams = command.streams if tap is not None else []
         has_input = tap is not None and config["AttachStdin"]
         request = cri.ExecRequest(container_id=command.container.cri_id, cmd=[*_env(config), *config["Cmd"]], tty=tty)
@@ -234,7 +239,8 @@ class Execs:
 async def _deliver_input(command: Exec, client: Client) -> bool:
     """Pass a client's input to a command, and then close its stdin. Returns whether the client has detached."""
     await command.start_attempted.wait()
-    config, link = command.config, command.link
+    config = command.config
+    link = command.link
     if link is None or not config["AttachStdin"]:
         return False
     has_detached = await forward_input(client, link, parse_keys(config["DetachKeys"]) if config["Tty"] else b"")

@@ -50,7 +50,8 @@ class Files:
     """File operations on running and stopped containers. The image does not need to contain tar."""
 
     def __init__(self, runtime: Runtime, volumes: Volumes) -> None:
-        self._runtime, self._volumes = runtime, volumes
+        self._runtime = runtime
+        self._volumes = volumes
 
     @asynccontextmanager
     async def root_of(self, container: Container, durable: bool = False) -> AsyncIterator[int]:

@@ -66,9 +66,11 @@ class HealthCheck:
 
         Failures during the start period do not count until the first success.
         """
-        status, streak = health["Status"], health["FailingStreak"]
+        status = health["Status"]
+        streak = health["FailingStreak"]
         if result["ExitCode"] == 0:
-            status, streak = "healthy", 0
+            status = "healthy"
+            streak = 0
         elif status != "starting" or age >= self.start_period:
             streak += 1
             status = "unhealthy" if streak >= self.retries else status
@@ -79,7 +81,8 @@ class HealthMonitor:
     """Runs the health checks of all running containers. Implements :class:`lifecycle.Observer`."""
 
     def __init__(self, containers: Lifecycle, execs: Execs) -> None:
-        self._containers, self._execs = containers, execs
+        self._containers = containers
+        self._execs = execs
         self._tasks: dict[Container, asyncio.Task[None]] = {}
         self._starting: set[Container] = set()
 
@@ -144,7 +147,8 @@ class HealthMonitor:
         if container.interceptor:  # it may be at a breakpoint, and the image may lack the test's program
             return 0, f"Not checked: the container is served by {container.interceptor}"
         command = self._execs.create(container, {"Cmd": check.command, "AttachStdout": True, "AttachStderr": True})
-        output, is_timed_out = b"", False
+        output = b""
+        is_timed_out = False
         task = self._execs.start(command, tap := OutputBuffer((STDOUT, STDERR)), stays=False)
         try:
             await command.start_attempted.wait()  # startup delays on a busy node do not count toward the timeout

@@ -28,7 +28,8 @@ def details_of(options: dict[str, str], labels: dict[str, str], env: list[str]) 
     details = {"tag": options["tag"]} if options.get("tag") else {}
     variables = {name: value for name, _, value in (entry.partition("=") for entry in env)}
     for kind, values in (("labels", labels), ("env", variables)):
-        names, pattern = options.get(kind, "").split(","), options.get(f"{kind}-regex")
+        names = options.get(kind, "").split(",")
+        pattern = options.get(f"{kind}-regex")
         details |= {
             name: value for name, value in values.items() if name in names or (pattern and regex_search(pattern, name))
         }
@@ -76,14 +77,16 @@ async def read_log(
         while True:
             remaining_s = (options.until_ns - time.time_ns()) / 1e9 if options.until_ns else float("inf")
             is_last = ended is None or ended.is_set() or remaining_s < 0
-            batch, size = [], 0
+            batch = []
+            size = 0
             for line in reader.lines():
                 size += len(line) + len(options.details or "")
                 if (entry := parse(line)) and (text := formatter.format(entry)):
                     batch.append((CHANNELS[entry.stream], text))
                 if size >= BATCH_BYTES:
                     yield batch
-                    batch, size = [], 0
+                    batch = []
+                    size = 0
                     await asyncio.sleep(0)  # a long log must not keep other requests waiting
             yield batch
             if is_last or not (ended and changed):

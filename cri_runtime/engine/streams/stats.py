@@ -138,7 +138,8 @@ def parse_ps(text: str, pids: list[int]) -> Processes:
     header, _, lines = text.partition("\n")
     if "PID" not in (titles := header.split()):
         raise EngineError("Couldn't find PID field in ps output")
-    column, pid_cells = titles.index("PID"), [[str(pid)] for pid in pids]
+    column = titles.index("PID")
+    pid_cells = [[str(pid)] for pid in pids]
     rows = (line.split(None, len(titles) - 1) for line in lines.splitlines())
     return {"Titles": titles, "Processes": [row for row in rows if row[column : column + 1] in pid_cells]}
 
@@ -146,7 +147,9 @@ def parse_ps(text: str, pids: list[int]) -> Processes:
 def process_row(pid: int) -> list[str]:
     """A process as a row of ``ps -ef``; empty when it is gone. Source: proc(5)."""
     try:
-        stat, cmdline, name = procfs.Stat(pid), procfs.command(pid).strip(), procfs.name(pid)
+        stat = procfs.Stat(pid)
+        cmdline = procfs.command(pid).strip()
+        name = procfs.name(pid)
         uid = procfs.owner(pid)
     except OSError:
         return []

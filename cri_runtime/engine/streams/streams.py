@@ -41,7 +41,8 @@ class Streams:
     """Attach, logs and usage; with :attr:`execs` and :attr:`files`. All raise EngineError, CallFailed, OSError."""
 
     def __init__(self, runtime: Runtime, containers: Containers, volumes: Volumes) -> None:
-        self._runtime, self._containers = runtime, containers
+        self._runtime = runtime
+        self._containers = containers
         self.execs = Execs(runtime, containers)
         self.files = Files(runtime, volumes)
         self._consoles: dict[Container, Console] = {}
@@ -125,7 +126,8 @@ class Streams:
 
     async def stats_of(self, container: Container) -> AsyncGenerator[Stats, None]:
         """Yield Docker's stats immediately and then every second, until the container is removed."""
-        cgroups, has_network = detect(), container.host["NetworkMode"] != "host"
+        cgroups = detect()
+        has_network = container.host["NetworkMode"] != "host"
         previous = stats.sample(cgroups, "", 0, has_network)
         removed = self._containers.wait(container, "removed")
         try:

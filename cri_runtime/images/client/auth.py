@@ -57,7 +57,8 @@ async def authorization(
     if any(challenge.scheme == "basic" for challenge in challenges):
         return basic(endpoint.auth) if endpoint.auth.username else None, _BASIC_LIFETIME_S
     if challenges:
-        host, kinds = urlsplit(endpoint.url).netloc, ", ".join(challenge.scheme for challenge in challenges)
+        host = urlsplit(endpoint.url).netloc
+        kinds = ", ".join(challenge.scheme for challenge in challenges)
         raise RegistryError(host, f"registry {host} requires an unsupported authentication scheme: {kinds}")
     return None, 0.0
 
@@ -70,7 +71,8 @@ def basic(auth: Auth) -> str:
 async def _fetch_token(
     session: Session, endpoint: Endpoint, challenge: Challenge, token_scopes: Sequence[str], repository: str
 ) -> tuple[str, float]:
-    auth, host = endpoint.auth, urlsplit(endpoint.url).netloc
+    auth = endpoint.auth
+    host = urlsplit(endpoint.url).netloc
     realm = _realm(endpoint, challenge.parameters["realm"])
     fields = [("service", challenge.parameters["service"])] if challenge.parameters.get("service") else []
     if auth.identity_token:
@@ -98,7 +100,8 @@ def _realm(endpoint: Endpoint, realm: str) -> str:
     If the registry uses TLS, its token service must too, since it receives the credentials. If a proxy terminates TLS,
     the registry may report its own URL with ``http``, which is changed to ``https``.
     """
-    url, registry = absolute(endpoint.url + "/", realm), urlsplit(endpoint.url)
+    url = absolute(endpoint.url + "/", realm)
+    registry = urlsplit(endpoint.url)
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https"):
         raise RegistryError(

@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 
 IDENTITY_ENCODING = {"Accept-Encoding": "identity"}
 _PIECE_BYTES = 1 << 18
-_GZIP, _ZLIB, _RAW = 16 + zlib.MAX_WBITS, zlib.MAX_WBITS, -zlib.MAX_WBITS
+_GZIP = 16 + zlib.MAX_WBITS
+_ZLIB = zlib.MAX_WBITS
+_RAW = -zlib.MAX_WBITS
 
 
 def encoding_of(response: aiohttp.ClientResponse, size: int | None = None) -> str:
@@ -90,7 +92,9 @@ class _Inflater:
                 piece = self._stream.decompress(data, _PIECE_BYTES)
             except zlib.error as err:
                 raise ContentMismatch(f"the response's compressed data is corrupt: {err}") from err
-            data, self.is_complete, is_full = self._stream.unconsumed_tail, self._stream.eof, len(piece) == _PIECE_BYTES
+            data = self._stream.unconsumed_tail
+            self.is_complete = self._stream.eof
+            is_full = len(piece) == _PIECE_BYTES
             if piece:
                 yield piece
             if self.is_complete:

@@ -52,7 +52,8 @@ def read_directories(directories: Sequence[Path], registry: str) -> Directory:
 
     Raises RegistriesFileError, which names the file and the key.
     """
-    settings, trust = Directory(), Trust()
+    settings = Directory()
+    trust = Trust()
     for directory in directories:
         path = next((path for name in _names(registry) if _is_directory(path := directory / name)), None)
         if path is None:

@@ -30,7 +30,8 @@ def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
     """Parse every challenge of the headers, in order. Text that does not fit the grammar is skipped."""
     challenges: list[Challenge] = []
     for text in headers:
-        first_index, position = len(challenges), 0
+        first_index = len(challenges)
+        position = 0
         while position < len(text):
             parameter = _PARAMETER.match(text, position)
             if parameter and len(challenges) > first_index:

@@ -177,7 +177,9 @@ class Registries:
     def _primary_endpoint(self, registry: str, settings: Settings, directory: Directory, auth: Auth | None) -> Endpoint:
         """The endpoint of the registry itself, or the server that a ``hosts.toml`` defines for it."""
         trust = settings.trust + directory.own.trust
-        tls, root, headers = trust.for_aiohttp(), directory.own.api, directory.own.headers
+        tls = trust.for_aiohttp()
+        root = directory.own.api
+        headers = directory.own.headers
         if root:
             root, login = _split_credentials(root)
             host = _canonical_host(urlsplit(root).netloc)
@@ -199,7 +201,8 @@ class Registries:
         """The endpoints of a mirror in the file. Its path may belong before or after ``/v2``: try both."""
         address, login = _split_credentials(url)
         host = _canonical_host(urlsplit(address).netloc)
-        mirror_settings, host_config = self._table(host), read_directories(self.directories, host).own
+        mirror_settings = self._table(host)
+        host_config = read_directories(self.directories, host).own
         registry_settings = self._table(registry)  # its CA applies to its mirrors too
         trust = (
             Trust((registry_settings.ca,) if registry_settings.ca else (), (), registry_settings.insecure)
@@ -276,13 +279,15 @@ class _File(Mapping[str, Settings]):
     """The tables of a file, read again whenever the file has changed."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._stamp = path, stamp(path)
+        self._path = path
+        self._stamp = stamp(path)
         self._tables = _read(path)
 
     def _now(self) -> Mapping[str, Settings]:
         current_stamp = stamp(self._path)
         if current_stamp not in (self._stamp, MISSING_STAMP):
-            self._tables, self._stamp = _read(self._path), current_stamp
+            self._tables = _read(self._path)
+            self._stamp = current_stamp
         return self._tables
 
     def __getitem__(self, registry: str) -> Settings:

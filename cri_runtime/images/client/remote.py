@@ -102,7 +102,8 @@ class Remote:
         If a proxy terminates TLS, the registry may report its own URLs with ``http``. Change these to ``https``.
         """
         url = absolute(base or self._with_scheme(self.endpoint.url) + "/", location)
-        endpoint, parts = urlsplit(self._with_scheme(self.endpoint.url)), urlsplit(url)
+        endpoint = urlsplit(self._with_scheme(self.endpoint.url))
+        parts = urlsplit(url)
         if endpoint.scheme == "https" and parts.scheme == "http" and parts.hostname == endpoint.hostname:
             return url.replace(f"http://{parts.netloc}", f"https://{endpoint.netloc}", 1)
         return url
@@ -135,7 +136,8 @@ class Remote:
         import aiohttp
 
         await self._detect_scheme()
-        url, retries = self._with_scheme(url), Retries(attempts)
+        url = self._with_scheme(url)
+        retries = Retries(attempts)
         may_adapt = not self._has_responded
         while True:
             attempted = self.endpoint, url
@@ -189,7 +191,8 @@ class Remote:
         url = self.url("tags/list")
         for _ in range(_PAGES_MAX):
             async with self.request("GET", url, self.repository) as response:
-                page, links = await read_bounded(response, MANIFEST_BYTES_MAX), response.links
+                page = await read_bounded(response, MANIFEST_BYTES_MAX)
+                links = response.links
             try:
                 tags += map(str, load_json(page)["tags"] or ())
             except (ValueError, LookupError, TypeError) as err:
@@ -364,7 +367,8 @@ class Remote:
 
         A redirect from plain HTTP to HTTPS on the same host counts too.
         """
-        endpoint, other = urlsplit(self._with_scheme(self.endpoint.url)), urlsplit(url)
+        endpoint = urlsplit(self._with_scheme(self.endpoint.url))
+        other = urlsplit(url)
         if endpoint.hostname != other.hostname:
             return False
         if endpoint.scheme == "http" and other.scheme == "https" and not endpoint.port:
@@ -379,7 +383,8 @@ class Remote:
         location = "/".join(filter(None, (server, self.repository)))
         username = self.endpoint.auth.username or ("<token>" if self.endpoint.auth else "")
         token = response.request_info.headers.get("Authorization", "").rpartition(" ")[2]
-        body, secrets = await _read_error_body(response), [token, *self.endpoint.secrets]
+        body = await _read_error_body(response)
+        secrets = [token, *self.endpoint.secrets]
         return error_from_response(response.status, body, what, self.host, location, username, wait_s, secrets)
 
 

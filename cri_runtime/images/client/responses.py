@@ -35,7 +35,8 @@ def error_from_response(
         wait_s: the retry delay that the registry requests, if any.
         secrets: the credentials of the request, which the body may repeat.
     """
-    detail, login = message(body, secrets), f"'ctl image login {location.partition('/')[0]}'"
+    detail = message(body, secrets)
+    login = f"'ctl image login {location.partition('/')[0]}'"
     match status:
         case 401 | 403:
             user = f"user {username}" if username else "an anonymous user"

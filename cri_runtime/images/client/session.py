@@ -135,7 +135,8 @@ class Session:
             if not url.startswith(("http://", "https://")):
                 raise aiohttp.InvalidURL(url, "a redirect leads to a URL that is not HTTP")
             if response.status == 303 and method != "HEAD":  # See Other: the result is read by GET
-                method, data = "GET", None
+                method = "GET"
+                data = None
         raise aiohttp.TooManyRedirects(response.request_info, (response,))
 
     async def _request(
@@ -233,7 +234,8 @@ def _proxy(url: str) -> tuple[str, UrlLogin | None]:
 def _proxy_refusal(url: str, proxy: str, login: UrlLogin | None, status: int) -> RegistryError:
     """Only a failure of the server behind the proxy is worth a retry: wrong passwords can lock an account."""
     parts = urlsplit(url)
-    host, variable = parts.netloc, f"{parts.scheme.upper()}_PROXY"
+    host = parts.netloc
+    variable = f"{parts.scheme.upper()}_PROXY"
     if status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
         problem = "rejected the login" if login else "requires a login"
         return RegistryError(

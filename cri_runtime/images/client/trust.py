@@ -71,7 +71,8 @@ def _context(trust: Trust, stamps: tuple[tuple[int, int, int], ...]) -> ssl.SSLC
     """Create a context, or reuse it while its files are unchanged: aiohttp reuses connections per context."""
     context = default_context()
     if trust.insecure:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     for authority in trust.authorities:
         try:
             context.load_verify_locations(authority)

@@ -63,7 +63,8 @@ class BlobWriter:
     def restart(self) -> None:
         """Discard the bytes written so far."""
         self._file.truncate(0)
-        self._hasher, self.size = Hasher(self._hasher.algorithm), 0
+        self._hasher = Hasher(self._hasher.algorithm)
+        self.size = 0
 
     def write(self, data: bytes | memoryview) -> int:
         """Append ``data``. Raises OSError when the disk is full."""

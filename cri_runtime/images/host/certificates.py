@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-FILE_VARIABLE, DIRECTORY_VARIABLE = "SSL_CERT_FILE", "SSL_CERT_DIR"
+FILE_VARIABLE = "SSL_CERT_FILE"
+DIRECTORY_VARIABLE = "SSL_CERT_DIR"
 _HASHED_NAME = re.compile(r"[0-9a-f]{8}\.r?\d+")
 """OpenSSL opens no other file of a directory, and other files may be private keys."""
 _OPENSSLDIR = re.compile(rb'OPENSSLDIR: "(/[^"\0]*)"')

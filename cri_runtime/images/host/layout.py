@@ -64,7 +64,9 @@ class Layout:
 
         Returns the real path. Raises HostProgramError if it does not exist or is neither a file nor a directory.
         """
-        resolved, todo, links = "", list(reversed(_components(path))), 0
+        resolved = ""
+        todo = list(reversed(_components(path)))
+        links = 0
         while todo:
             name = todo.pop()
             if name == "..":
@@ -119,7 +121,8 @@ def write(layout: Layout, layer: LayerWriter) -> int:
     """
     newest = 0
     for path in sorted(layout.nodes):
-        node, name = layout.nodes[path], path.lstrip("/")
+        node = layout.nodes[path]
+        name = path.lstrip("/")
         if isinstance(node, HostFile):
             newest = max(newest, _write_file(layer, name, node))
         elif isinstance(node, Link):

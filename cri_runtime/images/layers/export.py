@@ -40,8 +40,10 @@ def _walk(stack: Stack, at: Rel = ()) -> Iterator[tuple[Rel, StackEntry]]:
 
 
 def _entry(stack: Stack, rel: Rel, entry: StackEntry, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
-    st, name = entry.st, "/".join(rel)
-    kind, common = stat.S_IFMT(st.st_mode), (stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid, int(st.st_mtime))
+    st = entry.st
+    name = "/".join(rel)
+    kind = stat.S_IFMT(st.st_mode)
+    common = (stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid, int(st.st_mtime))
     if kind == stat.S_IFDIR:
         yield directory_entry(name, *common).tobuf(tarfile.PAX_FORMAT)
     elif kind == stat.S_IFLNK:
@@ -55,7 +57,8 @@ def _entry(stack: Stack, rel: Rel, entry: StackEntry, links: dict[tuple[int, int
         first = links.setdefault((st.st_dev, st.st_ino), name)
         if st.st_nlink > 1 and first != name:
             hard = file_entry(name, 0, *common)
-            hard.type, hard.linkname = tarfile.LNKTYPE, first
+            hard.type = tarfile.LNKTYPE
+            hard.linkname = first
             yield hard.tobuf(tarfile.PAX_FORMAT)
             return
         yield from _content(rel, entry, common)

@@ -78,7 +78,8 @@ def _next(layer: LayerReader, tar: tarfile.TarFile) -> Header | None:
         header = _read_fast(layer, tar, block)
         if header is not None:
             return header
-    offset, header = layer.tell(), _read_with_tarfile(tar)
+    offset = layer.tell()
+    header = _read_with_tarfile(tar)
     if header is None and any(block):
         raise UnsafeLayer(f"the layer is not a valid tar stream: expected an entry or the end marker at byte {offset}")
     return header

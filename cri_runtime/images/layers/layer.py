@@ -304,5 +304,9 @@ def special_entry(
 
 def _entry(name: str, kind: bytes, mode: int, uid: int, gid: int, mtime: float) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name)
-    entry.type, entry.mode, entry.uid, entry.gid, entry.mtime = kind, mode, uid, gid, mtime
+    entry.type = kind
+    entry.mode = mode
+    entry.uid = uid
+    entry.gid = gid
+    entry.mtime = mtime
     return entry

@@ -35,9 +35,11 @@ def repair(layer: Path, intact: Path) -> int:
 
 def _repair_directory(damaged: int, source: int) -> int:
     """Repair one directory recursively. The recursion is safe because the depth of a layer is limited."""
-    original, count = os.fstat(source), 0
+    original = os.fstat(source)
+    count = 0
     for name in os.listdir(source):
-        expected, actual = os.lstat(name, dir_fd=source), None
+        expected = os.lstat(name, dir_fd=source)
+        actual = None
         with suppress(FileNotFoundError):
             actual = os.lstat(name, dir_fd=damaged)
         if actual and stat.S_ISDIR(actual.st_mode) and stat.S_ISDIR(expected.st_mode):

@@ -90,7 +90,8 @@ class Tree:
 
         The last few descriptors stay open. Callers must call :meth:`forget` when a directory is removed or replaced.
         """
-        depth, fd = len(rel), self.fd
+        depth = len(rel)
+        fd = self.fd
         while depth and rel[:depth] not in self._cached_fds:
             depth -= 1
         if depth:  # in the order of use: the first is the oldest

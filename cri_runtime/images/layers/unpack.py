@@ -225,7 +225,8 @@ class _Unpacker:
 
     def _node(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
         """Create a fifo or device. The container's cgroup decides whether a device may be used."""
-        parent, name = self._upper.at(rel[:-1]), rel[-1]
+        parent = self._upper.at(rel[:-1])
+        name = rel[-1]
         major, minor = entry.device
         if not (0 <= major < 1 << 12 and 0 <= minor < 1 << 20):
             raise UnsafeLayer(f'"{entry.name}": invalid device number {major}:{minor}')

@@ -202,7 +202,8 @@ class Upper:
         owner and mode are always set explicitly.
         """
         if mode & stat.S_ISGID:
-            self.inexact, self.owner = 0o7777, None
+            self.inexact = 0o7777
+            self.owner = None
 
     def clear(self, rel: Rel) -> None:
         """Remove what an earlier entry of this layer has created at ``rel``."""

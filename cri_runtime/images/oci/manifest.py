@@ -315,7 +315,8 @@ def parse_document(data: bytes, media_type: str = "") -> Manifest | Index:
         )
     if not isinstance(body.get("config"), dict):
         raise InvalidManifest("the manifest has no config")
-    config, layers = parse_descriptor(body["config"]), tuple(map(parse_descriptor, list_in(body, "layers")))
+    config = parse_descriptor(body["config"])
+    layers = tuple(map(parse_descriptor, list_in(body, "layers")))
     kind = kind if kind in MANIFESTS else OCI_MANIFEST
     return Manifest(
         kind, config, layers, _subject(body), _artifact_type(body, config), _strings(body.get("annotations"))
@@ -337,7 +338,8 @@ def parse_descriptor(value: object) -> Descriptor:
     """Parse one descriptor. Raises InvalidManifest."""
     if not isinstance(value, dict):
         raise InvalidManifest("a descriptor is not an object")
-    size, media_type = value.get("size"), value.get("mediaType", "")
+    size = value.get("size")
+    media_type = value.get("mediaType", "")
     if not isinstance(size, int) or isinstance(size, bool) or size < 0 or not isinstance(media_type, str):
         raise InvalidManifest("a descriptor has an invalid size or mediaType")
     try:
@@ -367,7 +369,8 @@ _KNOWN = {"created", "architecture", "os", "variant", "author", "config", "rootf
 def parse_config(data: bytes) -> ImageConfig:
     """Parse an image config. Raises InvalidManifest."""
     body = _object(data, "image config")
-    run, rootfs = object_in(body, "config"), object_in(body, "rootfs")
+    run = object_in(body, "config")
+    rootfs = object_in(body, "rootfs")
     try:
         diff_ids = tuple(Digest(str(d)) for d in list_in(rootfs, "diff_ids"))
     except InvalidDigest as err:

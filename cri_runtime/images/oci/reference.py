@@ -92,7 +92,8 @@ def _digest(text: str, digest: str) -> Digest:
 
 
 def _split_tag(text: str, rest: str) -> tuple[str, str | None]:
-    slash, colon = rest.rfind("/"), rest.rfind(":")
+    slash = rest.rfind("/")
+    colon = rest.rfind(":")
     if colon <= slash:
         return rest, None
     tag = rest[colon + 1 :]

@@ -27,7 +27,8 @@ def compatible_variants(architecture: str, variant: str) -> tuple[str, ...]:
 
 def amd64_level(features: Iterable[str]) -> str:
     """The level of a CPU with these features, as Linux names them. Pure."""
-    level, present = "v1", set(features)
+    level = "v1"
+    present = set(features)
     for name, needed in _AMD64_FEATURES.items():
         if not needed <= present:
             break

@@ -27,7 +27,8 @@ class WorkloadImages:
     """The names for one image store."""
 
     def __init__(self, store: ImageStore) -> None:
-        self._store, self._path = store, store.root / "workload-images.json"
+        self._store = store
+        self._path = store.root / "workload-images.json"
         self._names: list[str] | None = []
         """None while they are unknown, because their file is damaged."""
         self._requested = self._reported = self._kubelets = 0

@@ -151,7 +151,9 @@ def _path(digest: Digest) -> str:
 
 def _header(name: str, size: int, kind: bytes, mode: int) -> bytes:
     entry = tarfile.TarInfo(name)
-    entry.size, entry.type, entry.mode = size, kind, mode
+    entry.size = size
+    entry.type = kind
+    entry.mode = mode
     return entry.tobuf(tarfile.PAX_FORMAT)
 
 
@@ -258,7 +260,8 @@ _NamedImage = tuple[Descriptor, dict[str, Descriptor]]
 
 def _images(store: ImageStore, files: _Files) -> list[_NamedImage]:
     """The images that the archive's OCI index lists, or without one docker's manifest.json."""
-    index, manifest = files.find("index.json"), files.find("manifest.json")
+    index = files.find("index.json")
+    manifest = files.find("manifest.json")
     if index is not None and files.find("oci-layout") is not None:
         images = list(_layout_images(store, _json(store, index, "index.json")))
     elif manifest is not None:

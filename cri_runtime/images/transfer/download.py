@@ -51,7 +51,8 @@ async def _complete(remote: Remote, url: str, blob: Descriptor, writer: BlobWrit
     """Request the missing bytes until the blob is complete, then commit it."""
     import aiohttp
 
-    retries, furthest = Retries(ATTEMPTS), writer.size
+    retries = Retries(ATTEMPTS)
+    furthest = writer.size
     while writer.size < blob.size or not blob.size:
         try:
             await _request_rest(remote, url, blob, writer, report)
@@ -60,7 +61,8 @@ async def _complete(remote: Remote, url: str, blob: Descriptor, writer: BlobWrit
             writer.restart()
         except (aiohttp.ClientError, ConnectionError, TimeoutError) as err:
             if writer.size > furthest:
-                retries, furthest = Retries(ATTEMPTS), writer.size
+                retries = Retries(ATTEMPTS)
+                furthest = writer.size
             elif (wait_s := retries.next_wait_s(remote.outage_s)) is not None:
                 await remote.wait(wait_s, "interrupted the download")
             else:

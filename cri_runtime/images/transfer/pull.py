@@ -116,7 +116,8 @@ class Puller:
         An index's image for another platform is named only by its own digest. The tag and the digest of the index
         still refer to the image that runs on this host.
         """
-        reference, host = normalize(name), Platform.host()
+        reference = normalize(name)
+        host = Platform.host()
 
         async def pull_from(remote: Remote) -> Image:
             resolved = await self._resolve_at(remote, reference, platform or host, hold)
@@ -292,7 +293,8 @@ class Puller:
         if known is None:
             return None
         await hold([known.digest])
-        url, headers = remote.url(f"manifests/{reference.selector}"), {"Accept": _ACCEPT}
+        url = remote.url(f"manifests/{reference.selector}")
+        headers = {"Accept": _ACCEPT}
         async with remote.request(
             "HEAD", url, reference.familiar, headers=headers, accept_status=_HEAD_STATUSES
         ) as response:
@@ -417,7 +419,8 @@ async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[byte
     """The body and content type of a manifest or index. Requests it again if the connection is lost."""
     import aiohttp
 
-    url, retries = remote.url(f"manifests/{selector}"), Retries(ATTEMPTS)
+    url = remote.url(f"manifests/{selector}")
+    retries = Retries(ATTEMPTS)
     while True:
         try:
             async with remote.request("GET", url, what, headers={"Accept": _ACCEPT}) as response:

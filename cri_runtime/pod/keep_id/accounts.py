@@ -68,7 +68,8 @@ def add_user(passwd: str, ids: Ids, host: HostUser, working_dir: str, mount_poin
     comment = "container user"
     home = working_dir
     if uid == host.ids[0] and host.name and not _has(passwd, 0, host.name):
-        name, comment = host.name, host.comment
+        name = host.name
+        comment = host.comment
         if any(PurePath(host.home).is_relative_to(point) for point in mount_points):
             home = host.home
     if ":" in home or "\n" in home:  # the format cannot express it

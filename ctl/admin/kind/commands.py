@@ -161,7 +161,8 @@ def delete_clusters(
         names = [cluster.settings.cluster_name for cluster in named_clusters.find_all()]
     elif not names:
         raise CtlError("no cluster names provided")
-    deleted, failures = [], []
+    deleted = []
+    failures = []
     for name in names:
         try:
             _delete(name, kubeconfig)

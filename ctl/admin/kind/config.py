@@ -17,7 +17,8 @@ from knarr.formats import yaml_reader
 from knarr.formats.yaml_reader.scalars import WORD_BOOLEANS
 
 API_VERSION = "kind.x-k8s.io/v1alpha4"
-CONTROL_PLANE, WORKER = "control-plane", "worker"
+CONTROL_PLANE = "control-plane"
+WORKER = "worker"
 NAME = r"^[a-z0-9.-]+$"
 
 

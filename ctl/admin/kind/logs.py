@@ -11,7 +11,8 @@ from knarr.ctl.local.state.nodes import nodes, own_files
 
 def export_logs(cluster: LocalCluster, destination: Path) -> None:
     """Write a directory for each node. The first one also has the logs of the control plane. Raises OSError."""
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     remaining = set(layout.logs.glob("*.log"))
     for node in reversed(nodes(settings)):
         directory = destination / node.name

@@ -119,13 +119,16 @@ def _in_key(key: str) -> Iterator[None]:
 
 class _Translation:
     def __init__(self, config: Config, layout: Layout, host: Host) -> None:
-        self._config, self._layout, self._host = config, layout, host
+        self._config = config
+        self._layout = layout
+        self._host = host
         self._plan = Plan()
         self._cluster = kubeadm.ClusterRequests()
         self._api_port = max(config.networking.apiServerPort, 0)
 
     def run(self) -> Plan:
-        config, plan = self._config, self._plan
+        config = self._config
+        plan = self._plan
         names = node_names(config.name, config.nodes)
         first = next(index for index, node in enumerate(config.nodes) if node.role == CONTROL_PLANE)
         order = [first, *(index for index in range(len(config.nodes)) if index != first)]
@@ -341,7 +344,8 @@ class _Translation:
             self._plan.flags.append(f"--node-ip={self._host.check_address(text)}")
 
     def _control_plane(self, files: NodeFiles) -> None:
-        config, flags = self._config, self._plan.flags
+        config = self._config
+        flags = self._plan.flags
         if config.featureGates:
             self._need_kubernetes("featureGates")
             to_switches("featureGates", config.featureGates)  # reports an invalid name before any download

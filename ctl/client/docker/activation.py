@@ -22,7 +22,8 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
 
     A runtime of ``ctl up`` holds that socket. For any other, an engine is started here, with its files in ``layout``.
     """
-    adjacent, path = Path(endpoint.removeprefix("unix://")).with_name(SOCKET), own_socket(endpoint, layout.state_dir)
+    adjacent = Path(endpoint.removeprefix("unix://")).with_name(SOCKET)
+    path = own_socket(endpoint, layout.state_dir)
     for candidate in (adjacent, path) if endpoint.endswith(f"/{layout.runtime_socket.name}") else (path,):
         if _responds(candidate):
             return candidate

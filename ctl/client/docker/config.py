@@ -75,7 +75,8 @@ def config_of(values: FlagValues) -> dict[str, Any]:
     """The body of a request that creates a container."""
     if values["auto_remove"] and values["restart"] not in (None, "", "no"):
         fail("conflicting options: cannot specify both --restart and --rm")
-    ports, networks = flags.parse_ports(values["publish"]), _networks(values)
+    ports = flags.parse_ports(values["publish"])
+    networks = _networks(values)
     is_attached = not values.get("detach")
     mode = next(iter(networks))
     return {
@@ -122,7 +123,8 @@ def _host_config(values: FlagValues) -> dict[str, Any]:
 
 def limits_of(values: FlagValues) -> dict[str, Any]:
     """The HostConfig fields that an update can change, for the flags that are set."""
-    swap, pids = values["memory_swap"], values["pids_limit"]
+    swap = values["memory_swap"]
+    pids = values["pids_limit"]
     if pids is not None and pids < -1:
         fail(f'invalid argument "{pids}" for "--pids-limit": expected a number of processes, or -1 for no limit')
     fields = {

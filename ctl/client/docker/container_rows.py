@@ -16,7 +16,8 @@ COMMAND_CHARACTERS = 20
 
 def row_of(container: ContainerSummary, full: bool = False) -> dict[str, Any]:
     """Pure, except for the clock: the row of a listed container, with docker's field names."""
-    command, mounts = container["Command"], container["Mounts"] or []
+    command = container["Command"]
+    mounts = container["Mounts"] or []
     if not full and len(command) > COMMAND_CHARACTERS:
         command = command[: COMMAND_CHARACTERS - 1] + "…"
     size = human_size(container.get("SizeRw") or 0, 3)

@@ -203,7 +203,8 @@ class Response:
     """An HTTP response. The connection is closed when the body has been read, or when a ``with`` block exits."""
 
     def __init__(self, connection: socket.socket) -> None:
-        self.socket, self._file = connection, connection.makefile("rb")
+        self.socket = connection
+        self._file = connection.makefile("rb")
         self.status = 0
         self.headers: dict[str, str] = {}
         """The names are in lower case."""

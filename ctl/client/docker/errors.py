@@ -9,4 +9,5 @@ class DaemonError(CtlError):
 
     def __init__(self, text: str, code: int | None = None, status: int = 0) -> None:
         super().__init__(text)
-        self.code, self.status = code, status
+        self.code = code
+        self.status = status

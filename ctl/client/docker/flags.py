@@ -32,7 +32,8 @@ def parse_ports(texts: Iterable[str]) -> dict[str, list[dict[str, str]]]:
         ip, host_part, container_part = match.groups("")
         if (ip := ip.strip("[]")) and not _is_address(ip):
             fail(f"invalid publish spec {text}: {ip} is not an IP address")
-        ports, host_ports = _range(container_part, text), [*map(str, _range(host_part, text))] if host_part else []
+        ports = _range(container_part, text)
+        host_ports = [*map(str, _range(host_part, text))] if host_part else []
         if len(ports) == 1 or not host_part:
             host_ports = [host_part] * len(ports)
         if len(host_ports) != len(ports):

@@ -46,7 +46,8 @@ def with_default_tag(image: str) -> str:
 
 def _progress(message: "JsonMessage") -> SimpleNamespace:
     """A message of the API in the form of the runtime's ``Progress``."""
-    status, detail = message.get("status", ""), message.get("progressDetail")
+    status = message.get("status", "")
+    detail = message.get("progressDetail")
     if detail is None:
         return SimpleNamespace(text=status, id="")
     return SimpleNamespace(

@@ -60,7 +60,8 @@ def attach(
     """
     keys = detach_keys(keys)
     container = client.inspect_container(path_of(name))
-    path, tty = f"/containers/{container['Id']}", container["Config"]["Tty"]
+    path = f"/containers/{container['Id']}"
+    tty = container["Config"]["Tty"]
     stdin = stdin and container["Config"]["OpenStdin"]
     start = start and not container["State"]["Running"]
     is_removed = container["HostConfig"]["AutoRemove"]
@@ -146,7 +147,8 @@ def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool =
 
     ``config`` is the API's ExecConfig: ``Cmd``, and any of ``Tty AttachStdin Env User WorkingDir DetachKeys``.
     """
-    tty, stdin = bool(config.get("Tty")), bool(config.get("AttachStdin")) and not detach
+    tty = bool(config.get("Tty"))
+    stdin = bool(config.get("AttachStdin")) and not detach
     keys = detach_keys(config.get("DetachKeys", "")) if tty and stdin else DETACH_KEYS
     terminal = {"Tty": tty, "ConsoleSize": console_size() if tty else None}
     streams = {"AttachStdin": stdin, "AttachStdout": not detach, "AttachStderr": not detach}
@@ -188,7 +190,8 @@ def _copy_streams(client: Client, path: str, stream: Response, stdin: bool, tty:
             with suppress(CtlError):  # it has already exited
                 client.post(f"{path}/resize", h=size.height, w=size.width)
 
-    detached, tail = threading.Event(), b""
+    detached = threading.Event()
+    tail = b""
     with raw_terminal(0 if tty and stdin else -1), _signal_handlers({signal.SIGWINCH: resize} if tty else {}):
         if tty:
             resize()
@@ -222,9 +225,11 @@ class _Forwarder:
     container that is still starting, and the container would keep running."""
 
     def __init__(self, client: Client, path: str) -> None:
-        self._client, self._path = client, path
+        self._client = client
+        self._path = path
         self._held: list[int] = []
-        self._is_released, self._interrupts = False, 0
+        self._is_released = False
+        self._interrupts = 0
 
     def handle(self, number: int, _frame: object) -> None:
         """The signal handler. Raises Detached at the third SIGINT or SIGTERM."""

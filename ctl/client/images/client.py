@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from knarr.protos.knarr import images_pb2 as pb
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 else:
-    pb, ImagesStub = _CONTRACT, object
+    pb = _CONTRACT
+    ImagesStub = object
 
 __all__ = ["images_at", "pb"]
 

@@ -172,7 +172,8 @@ def registry_scope(key: str) -> str:
     """The registry, or the part of one, that an entry is for. Old entries are URLs and are for the whole host."""
     rest = key.strip().removeprefix("https://").removeprefix("http://")
     host, _, path = rest.partition("/")
-    host, path = host.lower(), path.strip("/")
+    host = host.lower()
+    path = path.strip("/")
     is_whole_host = rest != key.strip() or path in ("", "v1", "v2")
     return login_host(host) + ("" if is_whole_host else f"/{path}")
 
@@ -196,7 +197,8 @@ def _find(path: str, config: dict[str, Any], repository: str) -> Login | None:
     try:
         login = _find_with_helper(config, repository)
     except CtlError as err:
-        login, failure = None, err
+        login = None
+        failure = err
     auths = _table(config, "auths")
     if login is None:
         for key in _entries(auths, repository):
@@ -251,7 +253,8 @@ def query_helper(helper: str, registry: str) -> Login | None:
 
     try:
         login = json.loads(output)
-        username, secret = str(login["Username"]), str(login["Secret"])
+        username = str(login["Username"])
+        secret = str(login["Secret"])
     except (ValueError, KeyError, TypeError) as err:
         raise CtlError(f"docker-credential-{helper} returned no login for {registry}") from err
     if not username and not secret:

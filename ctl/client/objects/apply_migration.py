@@ -28,9 +28,12 @@ async def migrate(client: Client, obj: ApiObject, manager: str) -> bool:
     """Migrate an object that ``manager`` has just applied. Returns whether it must be applied again."""
     if LAST_APPLIED not in obj.metadata.annotations:
         return False
-    cls, name, namespace = type(obj), obj.metadata.name, obj.metadata.namespace
+    cls = type(obj)
+    name = obj.metadata.name
+    namespace = obj.metadata.namespace
     if manager == SERVER_SIDE_MANAGER and not _annotation_owners(obj, APPLY):
-        data, annotations = to_json(obj), {LAST_APPLIED: obj.metadata.annotations[LAST_APPLIED]}
+        data = to_json(obj)
+        annotations = {LAST_APPLIED: obj.metadata.annotations[LAST_APPLIED]}
         metadata = {"name": name, "annotations": annotations}
         config = {"apiVersion": data["apiVersion"], "kind": data["kind"], "metadata": metadata}
         obj = await client.patch(cls, name, config, namespace, "apply", field_manager=ANNOTATION_MANAGER)
@@ -58,7 +61,8 @@ def _annotation_owners(obj: ApiObject, operation: str) -> set[str]:
 
 def _migration_patch(obj: ApiObject, manager: str) -> list[dict[str, Any]]:
     """A JSON patch that gives ``manager`` the fields of the client-side managers; empty if there are none. Pure."""
-    names, entries = _annotation_owners(obj, UPDATE), managedfields.read(obj)
+    names = _annotation_owners(obj, UPDATE)
+    entries = managedfields.read(obj)
     client_side = [entry for entry in entries if entry.manager.name in names and _is_of_object(entry, UPDATE)]
     if not client_side:
         return []

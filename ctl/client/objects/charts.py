@@ -27,8 +27,10 @@ from knarr.ctl.lib.handed_files import require_small_chart, require_small_file
 from knarr.rpc.blocking_client import run_blocking
 
 CHART_FILE = "Chart.yaml"
-HOOK, DELETE_POLICY = "helm.sh/hook", "helm.sh/hook-delete-policy"
-INSTALL_EVENTS, UPGRADE_EVENTS = {"pre-install", "post-install"}, {"pre-upgrade", "post-upgrade"}
+HOOK = "helm.sh/hook"
+DELETE_POLICY = "helm.sh/hook-delete-policy"
+INSTALL_EVENTS = {"pre-install", "post-install"}
+UPGRADE_EVENTS = {"pre-upgrade", "post-upgrade"}
 NO_CLUSTER = Path(os.devnull)
 OFFLINE_VERSION = "1.36.0"
 """The Kubernetes version of a preview without a cluster. Some builds of helm default to 1.20."""
@@ -153,7 +155,8 @@ def wait_until_established(client: Client, documents: Sequence[Document]) -> Non
     """Wait until helm can find the kinds that these applied objects define. The client is a blocking one."""
     deadline = time.monotonic() + ESTABLISHED_S
     for document in (item for item in documents if item["kind"] == "CustomResourceDefinition"):
-        cls, name = by_kind(document["apiVersion"], document["kind"]).message, document["metadata"]["name"]
+        cls = by_kind(document["apiVersion"], document["kind"]).message
+        name = document["metadata"]["name"]
         while not condition_is(run_blocking(client.get(cls, name)).status.conditions, "Established"):
             if time.monotonic() > deadline:
                 fail(f"the CustomResourceDefinition {name} is not established: see 'ctl describe crd {name}'")

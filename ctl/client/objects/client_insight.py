@@ -64,7 +64,9 @@ def _may_be_owned(kind: Kind, namespace: str) -> bool:
 
 async def why(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
     """Explain an object's state; without a name, list all problems. ``client`` blocks. Raises ApiError."""
-    ref, read, allows = request.object, cache(partial(_read, client)), cache(partial(_allows, client))
+    ref = request.object
+    read = cache(partial(_read, client))
+    allows = cache(partial(_allows, client))
     kind = by_kind(ref.api_version, ref.kind) if ref.kind else None
     obj = await client.get(kind.message, ref.name, ref.namespace) if kind and ref.name else None
     if kind is None or kind.group == GATEWAY_API:
@@ -73,7 +75,8 @@ async def why(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
     results: dict[NodeQuery, Any] = {}
     for rounds_left in reversed(range(ROUNDS + 1)):
         cluster = ClusterView(read, time.time(), allows=allows)  # a new one: the old one has cached what it lacked
-        cluster.is_passive, cluster.responses = request.passive, results
+        cluster.is_passive = request.passive
+        cluster.responses = results
         if obj is None:
             response = overview(cluster, ref.namespace, kind.resource if kind else "")
         else:

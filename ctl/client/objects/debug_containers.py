@@ -54,7 +54,8 @@ def node_debug_pod(node: str, container: core.Container, profile: str) -> core.P
     pod = core.Pod()
     pod.metadata.generateName = f"node-debugger-{node}-"
     spec = pod.spec
-    spec.nodeName, spec.restartPolicy = node, "Never"
+    spec.nodeName = node
+    spec.restartPolicy = "Never"
     spec.hostNetwork = spec.hostPID = spec.hostIPC = True
     spec.tolerations.add(operator="Exists")
     spec.volumes.add(name="host-root").volumeSource.hostPath.path = "/"

@@ -157,7 +157,8 @@ def ports_of(obj: Any, numbers: Sequence[int] = (), protocol: str = "") -> list[
     declared: dict[int, list[str]] = {}
     for number, name in dict.fromkeys(pairs):
         declared.setdefault(number, []).append(name)
-    ports, numbers = [], numbers or [*declared]
+    ports = []
+    numbers = numbers or [*declared]
     for at, number in enumerate(numbers, 1):
         protocols = [protocol] if protocol else declared.get(number, ["TCP"])
         for name in protocols:
@@ -221,7 +222,9 @@ def autoscaler(
     result = HorizontalPodAutoscaler()
     result.metadata.name = check_name(name, "horizontalpodautoscaler")
     reference = result.spec.scaleTargetRef
-    reference.apiVersion, reference.kind, reference.name = target.api_version, target.kind, target_name
+    reference.apiVersion = target.api_version
+    reference.kind = target.kind
+    reference.name = target_name
     result.spec.maxReplicas = max_replicas
     if min_replicas is not None and min_replicas > 0:  # as in kubectl, other values select the default
         result.spec.minReplicas = min_replicas
@@ -237,5 +240,6 @@ def autoscaler(
             amount = canonical(text + UNITS[resource] if text.isdecimal() else text)
         except QuantityError as err:
             raise CtlError(f"--{resource} {err}, or a percentage as in 80%") from err
-        source.target.type, source.target.averageValue.string = "AverageValue", amount
+        source.target.type = "AverageValue"
+        source.target.averageValue.string = amount
     return result

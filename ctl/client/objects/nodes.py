@@ -45,7 +45,9 @@ class Plan:
 
 def plan(pods: Sequence[core.Pod], rules: Rules) -> Plan:
     """Decide for each pod of a node whether draining removes it. Pure."""
-    evicted, warnings, refusals = [], defaultdict(list), defaultdict(list)
+    evicted = []
+    warnings = defaultdict(list)
+    refusals = defaultdict(list)
     for pod in pods:
         if is_mirror(pod):
             continue  # its kubelet would recreate it

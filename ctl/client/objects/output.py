@@ -49,7 +49,8 @@ class Output(NamedTuple):
 def parse_output(text: str) -> Output:
     """Read a ``-o``. Raises CtlError for an unknown form or a missing argument."""
     form, equals, argument = text.partition("=")
-    form, owners = ALIASES.get(form, form), getattr(text, "owners", False)
+    form = ALIASES.get(form, form)
+    owners = getattr(text, "owners", False)
     if form in ("", "wide", "name", *DOCUMENTS) and not equals:
         return Output(form, owners=owners)
     if form in EXAMPLES:

@@ -90,7 +90,8 @@ def requests_of(
         )
     from knarr.ctl.client.objects.manifests import read_manifests
 
-    namespace, explicit = context.current_namespace(), context.namespace is not None
+    namespace = context.current_namespace()
+    explicit = context.namespace is not None
     objects = [
         apply_namespace(manifest.obj, namespace, explicit)
         for manifest in read_manifests(files, recursive, selector=selector)

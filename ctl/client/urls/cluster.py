@@ -52,12 +52,17 @@ class ClusterObject:
         self, client: Client, kind: Kind, key: str, server: str, is_local: bool = True, runtime: str = ""
     ) -> None:
         self._runtime = runtime
-        self._client, self._kind, self._key, self._server, self._is_local = client, kind, key, server, is_local
+        self._client = client
+        self._kind = kind
+        self._key = key
+        self._server = server
+        self._is_local = is_local
         self._invalid_reference = ""
 
     async def targets(self) -> list[Target]:
         """Where the object is served now. Raises NotReady, CtlError, ApiError."""
-        obj, nodes = await self._get(self._kind.message, self._key), await self._node_addresses()
+        obj = await self._get(self._kind.message, self._key)
+        nodes = await self._node_addresses()
         if self._kind.native == "Service":
             services = await self._publishing_services(obj) or [obj]
             found = [target for service in services for target in await self._service_targets(service, nodes)]
@@ -116,7 +121,9 @@ class ClusterObject:
 
     async def _route_targets(self, route: "CustomObject", nodes: list[str]) -> list[Target]:
         """The targets on all Gateways that are ready. Raises the first parent's NotReady if there is none."""
-        result, failures, self._invalid_reference = [], [], ""
+        result = []
+        failures = []
+        self._invalid_reference = ""
         for parent in (parent for parent in gatewayapi.parents_of(route) if parent.is_gateway):
             try:
                 result += await self._parent_targets(route, parent, nodes)

@@ -23,7 +23,8 @@ class Container:
     """A container of the Docker Engine API."""
 
     def __init__(self, engine: Client, name: str) -> None:
-        self._engine, self._name = engine, name
+        self._engine = engine
+        self._name = name
 
     async def targets(self) -> list[Target]:
         """One target per published TCP port. Raises NotReady, CtlError."""

@@ -51,7 +51,9 @@ async def wait_for_urls(
     warn: Callable[[str], object] = _warn,
 ) -> list[Url]:
     """The URLs of ``subject``. After the timeout, a problem is a warning if there are URLs, and else a CtlError."""
-    started, is_announced, settled_after = time.monotonic(), False, timeout_s
+    started = time.monotonic()
+    is_announced = False
+    settled_after = timeout_s
     while True:
         waited = time.monotonic() - started
         urls, problem = await _check(subject, make_shell(), name, every)
@@ -76,7 +78,8 @@ async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Resu
         targets = [target for target in all_targets if every or not target.is_extra]
     except NotReady as err:
         return Result([], str(err))
-    urls, problems = [], []
+    urls = []
+    problems = []
     for target in targets:
         shell.open(target)
         try:
@@ -138,10 +141,12 @@ async def object_urls(
     from knarr.ctl.client.objects.resources import one_object
     from knarr.ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests
 
-    namespace, server = context.current_namespace(), context.target().server
+    namespace = context.current_namespace()
+    server = context.target().server
     host = urlsplit(server if "://" in server else f"//{server}").hostname or ""
     state_dir = local_state_dir(context)
-    report_dir, is_remote = forwarder_report_dir(state_dir) if state_dir else None, not state_dir and not is_local(host)
+    report_dir = forwarder_report_dir(state_dir) if state_dir else None
+    is_remote = not state_dir and not is_local(host)
     async with context.client(blocking=True) as client:
         await discover_gateway_api(client)
         with KindDiscovery(context):
@@ -189,6 +194,7 @@ async def container_urls(context: Context, name: str, every: bool, timeout_s: fl
     from knarr.ctl.client.docker.engine import connect
     from knarr.ctl.client.urls.container import Container
 
-    subject, report_dir = Container(connect(context), name), forwarder_report_dir(context.layout.state_dir)
+    subject = Container(connect(context), name)
+    report_dir = forwarder_report_dir(context.layout.state_dir)
     advice = f"For details, run: ctl container logs {name}"
     return await wait_for_urls(subject, lambda: Shell(report_dir), f"container {name}", advice, every, timeout_s)

@@ -106,7 +106,8 @@ class Url:
 
     def notes(self) -> list[str]:
         """What a client needs besides the URL."""
-        target, notes = self.target, []
+        target = self.target
+        notes = []
         if self._needs_options:
             needs = [f"the hostname {target.hostname}"] if self._needs_hostname else []
             if target.method not in ("", "GET"):
@@ -132,7 +133,9 @@ class Url:
         return self._needs_hostname or bool(self.target.headers) or self.target.method not in ("", "GET")
 
     def _format(self, host: str) -> str:
-        scheme, port, path = self.target.scheme, self.socket.port, self.target.path
+        scheme = self.target.scheme
+        port = self.socket.port
+        path = self.target.path
         is_implied = port == DEFAULT_PORTS.get(scheme) and not self.target.is_grpc  # gRPC clients have other defaults
         if path.startswith("?"):
             path = f"/{path}"
@@ -142,7 +145,8 @@ class Url:
         return [word for name, value in self.target.headers for word in ("-H", f"{name}: {value}")]
 
     def _curl(self) -> list[str]:
-        target, (host, port) = self.target, self.socket
+        target = self.target
+        (host, port) = self.socket
         words = ["curl"]
         if self._needs_hostname:
             is_address = ":" in host or host.replace(".", "").isdecimal()

@@ -51,8 +51,11 @@ class Shell:
         connection. ``state_dir``: that of a member's cluster, which distinguishes its proxy from those of others.
         """
         self._forwarded = forwarded_ports(report_dir) if report_dir else None
-        self._report_dir, self._is_member, self._is_remote = report_dir, is_member, is_remote
-        self._is_quick, self._state_dir = is_quick, state_dir
+        self._report_dir = report_dir
+        self._is_member = is_member
+        self._is_remote = is_remote
+        self._is_quick = is_quick
+        self._state_dir = state_dir
         self._failures: dict[Socket, Unreachable | None] = {}
 
     def can_open(self, target: Target) -> bool:

@@ -47,7 +47,8 @@ async def _find_targets(client: Client, kind: Kind, namespace: str, name: str) -
 
 
 def _summarize(shell: Shell, targets: list[Target], namespace: str, name: str, is_rootless: bool) -> str:
-    failures, urls = [], list[Url]()
+    failures = []
+    urls = list[Url]()
     for target in (target for target in targets if not target.is_extra):
         try:
             urls.append(shell.reach(target))

@@ -82,7 +82,8 @@ def service_targets(service: Service, nodes: Sequence[str], is_local: bool = Tru
 
     ``is_local``: the shell is on the cluster's host.
     """
-    spec, name = service.spec, f"Service {service.metadata.name}"
+    spec = service.spec
+    name = f"Service {service.metadata.name}"
     ports = [port for port in spec.ports if port.protocol in ("", "TCP")]
     if spec.type == "ExternalName":
         raise CtlError(f"{name} has no address: it is a DNS alias for {spec.externalName}")
@@ -97,7 +98,8 @@ def service_targets(service: Service, nodes: Sequence[str], is_local: bool = Tru
         raise NeedsPortForwardError(f"{name} is headless, so it has no address. {remedy}")
     addresses = [*_external_addresses(service), *spec.externalIPs]
     is_internal = not addresses and spec.type not in ("LoadBalancer", "NodePort")
-    targets, on_host = [], _host_addresses(service) if is_local else {}
+    targets = []
+    on_host = _host_addresses(service) if is_local else {}
     for port in ports:
         scheme = scheme_of(port.port, port.appProtocol or port.name, port.targetPort.intVal)
         if port.name in on_host:
@@ -178,7 +180,8 @@ def listener_targets(
     gateway: "CustomObject", listeners: Sequence[gatewayapi.Listener], service: Service | None, nodes: Sequence[str]
 ) -> list[tuple[gatewayapi.Listener, Target]]:
     """The programmed ones of ``listeners`` with their targets, HTTP first. Raises NotReady if there is none."""
-    status, addresses = gatewayapi.own_status(gateway), gatewayapi.addresses_of(gateway)
+    status = gatewayapi.own_status(gateway)
+    addresses = gatewayapi.addresses_of(gateway)
     _require_current(status)
     if not status.is_true("Programmed"):
         raise NotReady(f"is not programmed: {status.failure('Programmed', 'Accepted') or 'no condition says so'}")
@@ -231,7 +234,8 @@ def _apply_match(target: Target, match: Mapping[str, Any]) -> Target:
         ]
         for field in ("headers", "queryParams")
     )
-    method, path = match.get("method", ""), match.get("path", {}).get("value", "")
+    method = match.get("method", "")
+    path = match.get("path", {}).get("value", "")
     if match.get("path", {}).get("type") == "RegularExpression":
         path = _literal_path(path)
     if isinstance(method, dict):  # of a GRPCRoute

@@ -20,7 +20,8 @@ class PrefixedLines:
         self._has_prefix = has_prefix
         self._has_color = has_color and os.isatty(1) and not os.environ.get("NO_COLOR")
         self._colors: dict[str, int] = {}
-        self._next_colors, self._width = cycle(COLORS), 0
+        self._next_colors = cycle(COLORS)
+        self._width = 0
         self._lock = threading.Lock()
         self.output: Callable[[bytes], object] = partial(write_all, 1)
 

@@ -53,9 +53,12 @@ class _StatusLine:
     """The last line of the terminal."""
 
     def __init__(self, terminal: TextIO, text: str) -> None:
-        self._terminal, self._text = terminal, text
-        self._lock, self._closed = threading.RLock(), threading.Event()
-        self._is_drawn, self._is_line_empty = False, True
+        self._terminal = terminal
+        self._text = text
+        self._lock = threading.RLock()
+        self._closed = threading.Event()
+        self._is_drawn = False
+        self._is_line_empty = True
 
     def animate(self) -> None:
         """Redraw the line until it is closed."""
@@ -97,7 +100,8 @@ class _Shared:
     """A stream that shares its terminal with a status line."""
 
     def __init__(self, stream: TextIO, line: _StatusLine) -> None:
-        self._stream, self._line = stream, line
+        self._stream = stream
+        self._line = line
 
     def write(self, text: str) -> int:
         return self._line.write(self._stream, text)

@@ -43,7 +43,8 @@ async def exec_with_files(
     start = stream.ExecStart(
         target=_target(pod, container), command=command, stdin=source is not None, stdout=True, stderr=True
     )
-    call, stderr = client.exec(), bytearray()
+    call = client.exec()
+    stderr = bytearray()
 
     async def send(file: BinaryIO) -> None:
         while chunk := file.read(CHUNK_BYTES):

@@ -15,7 +15,8 @@ class LineWriter(io.StringIO):
 
     def __init__(self, on_lines: Callable[[str], object]) -> None:
         super().__init__()
-        self._on_lines, self._rest = on_lines, ""
+        self._on_lines = on_lines
+        self._rest = ""
 
     def write(self, text: str) -> int:
         """See ``TextIO``."""

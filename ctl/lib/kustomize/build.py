@@ -21,7 +21,8 @@ from knarr.ctl.lib.kustomize.yaml_loader import load
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import yamltext
 
-KUSTOMIZATION, COMPONENT = "Kustomization", "Component"
+KUSTOMIZATION = "Kustomization"
+COMPONENT = "Component"
 LOCAL = "config.kubernetes.io/local-config"
 """The annotation of objects that are only for tools, and are not printed."""
 
@@ -112,7 +113,8 @@ def _accumulate(directory: Directory, settings: Settings, built: Accumulation) -
         for args in settings.get(key, ()):
             add_generated(built.resources, generate(kind, args, settings.get("generatorOptions", {}), directory.read))
     for plugin in _plugins(directory, settings.get("generators", ()), schema.GENERATORS):
-        kind, args = plugin["kind"].removesuffix("Generator"), {**plugin["metadata"], **plugin}
+        kind = plugin["kind"].removesuffix("Generator")
+        args = {**plugin["metadata"], **plugin}
         add_generated(built.resources, generate(kind, args, {}, directory.read))
     for name in settings.get("components", ()):
         child = _enter(directory, name)
@@ -129,7 +131,8 @@ def _add_resources(directory: Directory, names: Sequence[str], built: Accumulati
         if not directory.has_directory(name):
             built.resources.add(map(Resource, load(*directory.file_or_inline(name, "an inline object"))))
             continue
-        child, base = _enter(directory, name), Accumulation()
+        child = _enter(directory, name)
+        base = Accumulation()
         _accumulate(child, _settings(child, KUSTOMIZATION), base)
         built.resources.add(base.resources)
         built.configuration.inherit(base.configuration)
@@ -141,7 +144,8 @@ def _plugins(directory: Directory, names: Sequence[str], shapes: Mapping[str, An
     found = Accumulation()
     _add_resources(directory, names, found)
     for plugin in found.resources:
-        source, kind = f"{directory.path}: {plugin.id}", plugin.type.kind
+        source = f"{directory.path}: {plugin.id}"
+        kind = plugin.type.kind
         if plugin.data.get("apiVersion") != "builtin":
             top = shlex.quote(str((*directory.above, directory.path)[0]))
             raise KustomizeError(

@@ -13,7 +13,9 @@ from typing import Any, NamedTuple
 from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Type
 from knarr.ctl.lib.kustomize.scalars import is_null
 
-APPS, BATCH, RBAC = "apps", "batch", "rbac.authorization.k8s.io"
+APPS = "apps"
+BATCH = "batch"
+RBAC = "rbac.authorization.k8s.io"
 ADMISSION = "admissionregistration.k8s.io"
 ANY = Type()
 
@@ -68,7 +70,8 @@ def _locate(node: object, path: Sequence[str], empty: object) -> Iterator[Locati
         return
     if not isinstance(node, dict):
         raise KustomizeError("expected an object or a list along the path")
-    name, rest = path[0].removesuffix("[]"), path[1:]
+    name = path[0].removesuffix("[]")
+    rest = path[1:]
     if is_null(node.get(name)):
         is_list = name != path[0]
         if is_list and name in node:

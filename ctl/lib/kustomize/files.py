@@ -21,7 +21,8 @@ class Directory:
     """
 
     def __init__(self, path: Path, above: tuple[Path, ...] = (), sources: set[Path] | None = None) -> None:
-        self.path, self.above = path.resolve(), above
+        self.path = path.resolve()
+        self.above = above
         self._sources = set() if sources is None else sources
         if not self.path.is_dir():
             raise KustomizeError(f"{path} is not a directory: specify one that has a {NAMES[0]}")

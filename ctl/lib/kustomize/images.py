@@ -49,7 +49,9 @@ def _new_image(image: str, override: Mapping[str, Any]) -> str:
     name = override.get("newName") or name
     new_tag, new_digest, suffix = (override.get(key) or "" for key in ("newTag", "digest", "tagSuffix"))
     if new_tag or new_digest:
-        tag, digest = new_tag, new_digest
+        tag = new_tag
+        digest = new_digest
     elif suffix:
-        tag, digest = tag + suffix, ""
+        tag = tag + suffix
+        digest = ""
     return name + (f":{tag}" if tag else "") + (f"@{digest}" if digest else "")

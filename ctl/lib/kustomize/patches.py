@@ -107,7 +107,9 @@ def merge_into(
     allowKindChange: bool = False,
 ) -> bool:
     """Merge ``patch`` into the object. Returns False if the patch deletes the object. Keep name, namespace and kind."""
-    name, namespace, kind = resource.name, resource.namespace, resource.type.kind
+    name = resource.name
+    namespace = resource.namespace
+    kind = resource.type.kind
     if allowNameChange or allowKindChange:
         resource.remember()
     differences: list[Difference] = []

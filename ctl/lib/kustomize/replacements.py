@@ -21,7 +21,8 @@ _CREATED = object()
 def replace(resources: Resources, replacement: Mapping[str, Any]) -> None:
     """Copy the value of ``source`` to the ``targets``. Raises KustomizeError, which names a missing field."""
     targets = replacement.get("targets")
-    source, text = replacement.get("source"), replacement.get("sourceValue")
+    source = replacement.get("source")
+    text = replacement.get("sourceValue")
     if not targets or (source is None) == (text is None):
         raise KustomizeError("replacements must specify a source and at least one target")
     value = text if source is None else _value(resources, source)
@@ -48,7 +49,8 @@ def _value(resources: Resources, source: Mapping[str, Any]) -> object:
     options = source.get("options") or {}
     if not options.get("delimiter"):
         return value
-    parts, index = as_text(value).split(options["delimiter"]), options.get("index") or 0
+    parts = as_text(value).split(options["delimiter"])
+    index = options.get("index") or 0
     if not 0 <= index < len(parts):
         raise KustomizeError(f"replacements: {matches[0].id}: {path}: {value!r} has no part {index}")
     return parts[index]
@@ -136,7 +138,8 @@ def split(path: str) -> list[str]:
 
 def _locate(node: Any, path: Sequence[str], creates: bool) -> Iterator[tuple[Any, Any]]:
     """The locations of the values at ``path``: pairs of an object or list and a key in it."""
-    name, rest = path[0], path[1:]
+    name = path[0]
+    rest = path[1:]
     keys: list[Any] = []
     if isinstance(node, list):
         keys = _elements(node, name, _empty_for(rest) if creates else None)

@@ -91,7 +91,8 @@ def add_pairs(resources: Resources, pairs: Mapping[str, str] | None, specs: Sequ
 
 def scale(resources: Resources, entry: Mapping[str, Any], specs: Sequence[FieldSpec]) -> None:
     """Set the replicas of the objects that have or had the name ``entry["name"]``."""
-    name, count = entry.get("name") or "", entry.get("count") or 0
+    name = entry.get("name") or ""
+    count = entry.get("count") or 0
     matches = [
         (resource, spec)
         for resource in resources.named(name)

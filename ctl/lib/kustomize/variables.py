@@ -24,7 +24,8 @@ class Variable(NamedTuple):
 
 def declare(entry: Mapping[str, Any], resources: Resources) -> Variable:
     """The variable of an entry of ``vars``. Raises KustomizeError if it may mean several objects."""
-    name, target = entry.get("name") or "", entry.get("objref") or {}
+    name = entry.get("name") or ""
+    target = entry.get("objref") or {}
     source_type = type_of(target) if target.get("apiVersion") else selected_type(target)
     namespace = target.get("namespace")
     matches = [

@@ -50,7 +50,8 @@ class Choice:
     """A parameter type: one of ``choices``."""
 
     def __init__(self, choices: Sequence[str], ignores_case: bool = False) -> None:
-        self.choices, self._ignores_case = choices, ignores_case
+        self.choices = choices
+        self._ignores_case = ignores_case
 
     def __call__(self, text: str) -> str:
         """Return the choice that ``text`` names. Raises ValueError if it names none."""
@@ -89,8 +90,11 @@ class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as 
     """
 
     def __init__(self, kind: str, names: tuple[str, ...], attributes: Mapping[str, Any]) -> None:
-        self.kind, self.names, self.attributes = kind, names, attributes
-        bare, long = [name for name in names if name[0] != "-"], [name for name in names if name.startswith("--")]
+        self.kind = kind
+        self.names = names
+        self.attributes = attributes
+        bare = [name for name in names if name[0] != "-"]
+        long = [name for name in names if name.startswith("--")]
         self.name = (bare or long or names or [""])[0].partition("/")[0].lstrip("-").replace("-", "_").lower()
         """The function's name for it: the name without dashes if there is one, else the first long option."""
 
@@ -199,7 +203,9 @@ class Command:
         ``short_help`` is for the group's help page. With ``options_first``, the first argument ends the options, since
         the words after it belong to another program. An invalid command line exits with ``usage_code``.
         """
-        self.run, self.short_help, self.options_first = run or function, short_help or None, options_first
+        self.run = run or function
+        self.short_help = short_help or None
+        self.options_first = options_first
         self.usage_code = usage_code
         self.name = name or function.__name__.replace("_", "-")
         self.text = function.__doc__
@@ -234,8 +240,11 @@ class Group:
         precede its name, and ctl's own options are unknown.
         """
         self.is_program = is_program
-        self.text, self.commands, self.aliases = text, commands, aliases or {}
-        self.default_command, self.begin = default_command, begin
+        self.text = text
+        self.commands = commands
+        self.aliases = aliases or {}
+        self.default_command = default_command
+        self.begin = begin
         self.parameters = default_command.parameters if default_command else parameters
 
     def find(self, name: str) -> Command | Group | None:

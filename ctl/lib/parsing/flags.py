@@ -121,7 +121,8 @@ def output(formats: str = "json|yaml|name|jsonpath=...") -> Callable[[Function],
             form.owners = owners
             return function(*arguments, output_format=form, **values)
 
-        command.__name__, command.__doc__ = function.__name__, function.__doc__
+        command.__name__ = function.__name__
+        command.__doc__ = function.__doc__
         command.__dict__.update(function.__dict__, __wrapped__=function)  # as functools.wraps, which loads slowly
         form = cli.option("-o", "--output", "output_format", default="", metavar="FORMAT", help=f"One of: {formats}.")
         return form(_TEMPLATE(_OWNERS(command)))

@@ -21,7 +21,8 @@ def help_page(root: Group, path: Sequence[str], sections: Sections) -> str:
     declared: Any = root
     for name in path:
         command = context.command.get_command(context, name)  # type: ignore[attr-defined]
-        context, declared = click.Context(command, info_name=name, parent=context), declared.find(name)
+        context = click.Context(command, info_name=name, parent=context)
+        declared = declared.find(name)
     if isinstance(declared, Group):
         # The default command of a group that also has ``begin`` only prints a version or an error.
         is_command = declared.default_command is not None and declared.begin is None
@@ -44,9 +45,11 @@ class _Page(click.Group):
     """The help page of a group. Its commands are imported, unless ``sections`` describe them."""
 
     def __init__(self, declared: Group, name: str, sections: Sections | None = None) -> None:
-        parameters, may_be_alone = _parameters(declared.parameters), declared.default_command is not None
+        parameters = _parameters(declared.parameters)
+        may_be_alone = declared.default_command is not None
         super().__init__(name, help=declared.text, params=parameters, invoke_without_command=may_be_alone)
-        self._declared, self._sections = declared, sections
+        self._declared = declared
+        self._sections = sections
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted(self._declared.commands)

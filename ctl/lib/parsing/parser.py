@@ -218,7 +218,8 @@ def _take(names: Names, word: str, remaining: list[str]) -> tuple[Parameter, str
     if name not in names:
         raise UnknownOption(name, _suggestion(name, [*names]))
     option, value = names[name]
-    is_alone, is_set = name == word, word.startswith("=", len(name))
+    is_alone = name == word
+    is_set = word.startswith("=", len(name))
     text = word[len(name) + is_set :]
     if value is None:
         return option, _next_value(option, name, remaining) if is_alone else text
@@ -251,7 +252,8 @@ def _is_valid_value(option: Parameter, text: str) -> bool:
 
 def _values(parameters: Sequence[Parameter], raw: RawValues, words: Iterable[str]) -> dict[str, Any]:
     """The values of all parameters, by name. Arguments take theirs from ``words``, each as many as it may."""
-    values, remaining = {}, [*words]
+    values = {}
+    remaining = [*words]
     for parameter in parameters:
         texts = raw.get(parameter, [])
         if parameter.kind == "argument" and remaining:

@@ -40,7 +40,8 @@ def human_size(size: float, precision: int = 4) -> str:
     """Bytes in decimal units: ``12.5MB``. Source: docker/go-units HumanSizeWithPrecision."""
     unit = 0
     while size >= 1000 and unit < len(SIZE_UNITS) - 1:
-        size, unit = size / 1000, unit + 1
+        size = size / 1000
+        unit = unit + 1
     return f"{size:.{precision}g}{SIZE_UNITS[unit]}"
 
 

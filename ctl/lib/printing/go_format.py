@@ -26,7 +26,8 @@ def sprint(*values: object) -> str:
 
 def sprintf(form: str, *values: object) -> str:
     """``fmt.Sprintf``. As in Go, a wrong verb or number of arguments is reported in the text."""
-    position, is_indexed = 0, False
+    position = 0
+    is_indexed = False
 
     def number(text: str | None) -> int | None:
         nonlocal position
@@ -42,7 +43,8 @@ def sprintf(form: str, *values: object) -> str:
         nonlocal position, is_indexed
         flags, first_index, width_text, precision_text, index, verb = match.groups()
         position = int(first_index) - 1 if first_index else position
-        width, precision = number(width_text) or 0, number(precision_text)
+        width = number(width_text) or 0
+        precision = number(precision_text)
         position = int(index) - 1 if index else position
         is_indexed = is_indexed or bool(first_index or index)
         if verb in ("%", ""):
@@ -120,9 +122,11 @@ def _number(value: float, verb: str, flags: str, width: int, precision: int | No
         prefix = "0o" if verb == "O" else prefixes.get(verb, "")
         digits = format(abs(value), {"v": "d", "O": "o"}.get(verb, verb)).zfill(precision or 0)
     elif isinstance(value, float) and verb in "vgG" and precision is None:
-        prefix, digits = "", _shortest(abs(value), "E" if verb == "G" else "e")
+        prefix = ""
+        digits = _shortest(abs(value), "E" if verb == "G" else "e")
     elif isinstance(value, float) and verb in "vgGeEfF":
-        prefix, digits = "", format(abs(value), f".{6 if precision is None else precision}{verb.replace('v', 'g')}")
+        prefix = ""
+        digits = format(abs(value), f".{6 if precision is None else precision}{verb.replace('v', 'g')}")
     else:
         return None
     sign = "-" if value < 0 else next((flag for flag in "+ " if flag in flags), "")

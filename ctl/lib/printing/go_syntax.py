@@ -35,7 +35,8 @@ def parse(template: str) -> Nodes:
 
 def _split(template: str) -> Iterator[str | list[str]]:
     """The texts, with ``{{-`` and ``-}}`` applied, and the tokens of each action but comments."""
-    at, trims = 0, False
+    at = 0
+    trims = False
     while True:
         start = template.find("{{", at)
         text = template[at:] if start < 0 else template[at:start]
@@ -47,7 +48,8 @@ def _split(template: str) -> Iterator[str | list[str]]:
         yield text.rstrip(" \t\r\n") if match[1] else text
         if match[2] is not None:
             yield TOKEN.findall(match[2]) or fail("template: an action is empty")
-        at, trims = match.end(), bool(match[3])
+        at = match.end()
+        trims = bool(match[3])
 
 
 def _parse_nodes(parts: Iterator[str | list[str]]) -> tuple[Nodes, list[str]]:
@@ -70,7 +72,8 @@ def _parse_block(tokens: list[str], parts: Iterator[str | list[str]]) -> Action:
     body, end = _parse_nodes(parts)
     otherwise: Nodes = ()
     if end[:2] in (["else", "if"], ["else", "with"]):  # it has no {{end}} of its own
-        otherwise, end = [_parse_block(end[1:], parts)], ["end"]
+        otherwise = [_parse_block(end[1:], parts)]
+        end = ["end"]
     elif end == ["else"]:
         otherwise, end = _parse_nodes(parts)
     if end != ["end"]:

@@ -87,7 +87,8 @@ class _Renderer:
         if node.keyword in ("template", "block", "define"):
             return ""
         split = next((at for at, token in enumerate(node.tokens) if token in (":=", "=")), -1)
-        value, scope = _pipeline(node.tokens[split + 1 :], scope), scope.new_child() if node.keyword else scope
+        value = _pipeline(node.tokens[split + 1 :], scope)
+        scope = scope.new_child() if node.keyword else scope
         assign = partial(_assign, node.tokens[: split + 1], scope)
         assign(value)
         if not node.keyword:
@@ -221,7 +222,8 @@ def _fields(value: object, path: str) -> object:
     for name in path.split("."):
         if isinstance(value, Fields) or (isinstance(value, Mapping) and name in value):
             value = value[name]
-            value, parent = unset(name) if value is None else value, name
+            value = unset(name) if value is None else value
+            parent = name
             value = Strings(value) if name == "Labels" and isinstance(value, dict) else value
         elif value is None or value == {} or parent in MAPS:
             return None

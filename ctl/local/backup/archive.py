@@ -28,7 +28,9 @@ from knarr.ctl.local.state.settings import Settings, settings_for
 
 FORMAT = 2
 """Format 2 has the objects of Kubernetes' API server. Other backups keep format 1, which earlier releases restore."""
-METADATA, KEYS, STORE = "backup.json", "pki/", "store"
+METADATA = "backup.json"
+KEYS = "pki/"
+STORE = "store"
 _MEMBER = re.compile(rf"{re.escape(METADATA)}|{STORE}|{KEYS}\w[\w.-]{{0,99}}", re.ASCII)
 
 
@@ -46,7 +48,8 @@ def pack(file: Path, cluster: LocalCluster, snapshot: Path) -> None:
         with tarfile.open(fileobj=target, mode="w") as archive:
             for name, content in parts.items():
                 entry = tarfile.TarInfo(name)
-                entry.size, entry.mode = len(content), 0o600
+                entry.size = len(content)
+                entry.mode = 0o600
                 archive.addfile(entry, io.BytesIO(content))
             archive.add(snapshot, STORE)
         target.flush()
@@ -124,7 +127,8 @@ def saved_settings(metadata: Mapping[str, Any]) -> dict[str, Any]:
     stored = metadata.get("settings")
     if not isinstance(stored, dict) or "node_name" not in stored:
         raise LocalClusterError("the backup's settings cannot be read (node_name is missing)")
-    saved, types = settings_for(BACKUPS, stored), get_type_hints(Settings)
+    saved = settings_for(BACKUPS, stored)
+    types = get_type_hints(Settings)
     for name, value in saved.items():
         if not isinstance(value, int | float if types[name] is float else types[name]):
             raise LocalClusterError(f"the backup's settings cannot be read ({name} is {value!r})")

@@ -25,7 +25,9 @@ from knarr.linux.bulk_sync import sync_tree
 from knarr.storage.files import make_directory
 
 FORMAT = 1
-CONTENTS, OBJECTS, VOLUMES = "contents.json", "backup.tar", "volumes"
+CONTENTS = "contents.json"
+OBJECTS = "backup.tar"
+VOLUMES = "volumes"
 RESTORED = ("cri", "kubelet", "nodes", "registry", "volumes")
 """The entries of a state directory that a restore of images and volumes creates."""
 _ARCHIVED = re.compile(r"registry|(nodes/\w[\w.-]*/)?(kubelet/(pulled-images|claims/[\w-]+)|volumes/\w[\w.-]*)")

@@ -19,7 +19,9 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Checksum, Damaged, verify_files
 
 STORE = Path("cri", "images")
-CATALOG, BLOBS, BUILD_CACHE = "catalog.json", "blobs", "build-cache"
+CATALOG = "catalog.json"
+BLOBS = "blobs"
+BUILD_CACHE = "build-cache"
 
 
 def share_images(source_dir: Path, target_dir: Path, is_independent: bool = False, kept: Collection[str] = ()) -> None:
@@ -76,7 +78,8 @@ def required_blobs(directory: Path, manifest: Descriptor) -> dict[str, Checksum]
 
 def check_images(directory: Path, should_hash: bool = False) -> None:
     """Raise CtlError if an image lacks a blob or, with ``should_hash``, has a corrupt one. Raises OSError."""
-    table, verified = read_catalog(directory), set[str]()
+    table = read_catalog(directory)
+    verified = set[str]()
     for image_id, row in table.images.items():
         try:
             blobs = {} if row.removed else required_blobs(directory, row.manifest)

@@ -24,7 +24,8 @@ def populate(
 
     ``files`` and ``restorer`` are for an external etcd cluster; see ``ownership.RESTORER_KEY``.
     """
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     layout.pki.mkdir(mode=0o700)
     for path in (unpacked / KEYS).iterdir():
         write_private(layout.pki / path.name, path.read_bytes())

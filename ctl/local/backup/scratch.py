@@ -33,7 +33,9 @@ from pathlib import Path
 from knarr.ctl.local.backup.host_path import descriptors_of
 from knarr.storage.files import fsync, make_directory, sync_directory
 
-NEW, OLD, READY = "new", "old", "ready"
+NEW = "new"
+OLD = "old"
+READY = "ready"
 DISK_ENTRIES = ("lost+found", ".Trash*", "System Volume Information", "$RECYCLE.BIN", ".fseventsd", ".Spotlight-V100")
 """Patterns of what file systems and desktops create on an empty disk."""
 _INSIDE_PREFIX = ".knarr.part-"

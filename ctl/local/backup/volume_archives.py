@@ -21,7 +21,8 @@ from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 from knarr.storage.files import make_directory
 
-PACK, UNPACK = "pack", "unpack"
+PACK = "pack"
+UNPACK = "unpack"
 TOP = "volume"
 """The name of the volume's own directory in its archive. It is a member, because it has an owner and a mode, too."""
 

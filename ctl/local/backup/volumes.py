@@ -29,7 +29,8 @@ class VolumeRelocation:
     """An edit of the store that points the volumes of this host's nodes to the state directory of ``layout``."""
 
     def __init__(self, layout: Layout, settings: Settings) -> None:
-        self._state_dir, self._directories = layout.state_dir.absolute(), claim_directories(settings)
+        self._state_dir = layout.state_dir.absolute()
+        self._directories = claim_directories(settings)
         self.paths: dict[Path, str] = {}
         """The new directory of each of those volumes, and the one in the backup."""
 
@@ -40,7 +41,8 @@ class VolumeRelocation:
         volume: PersistentVolume = from_envelope(value, PersistentVolume)
         if (directory := self._directories.get(node_of(volume))) is None:
             return key, value
-        local, relative = volume.spec.persistentVolumeSource.local, directory / volume.metadata.name
+        local = volume.spec.persistentVolumeSource.local
+        relative = directory / volume.metadata.name
         if PurePath(local.path).parts[-len(relative.parts) :] != relative.parts:  # such as another host named NODE-2
             return key, value
         self.paths[self._state_dir / relative] = local.path

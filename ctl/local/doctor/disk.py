@@ -13,7 +13,8 @@ NO_UPPER = {
 }
 """File systems that cannot hold the upper layer of overlayfs. FUSE file systems cannot either. Source: the kernel's
 documentation of overlayfs."""
-EVICTION_BYTES, EVICTION_SHARE = 1 << 30, 0.10
+EVICTION_BYTES = 1 << 30
+EVICTION_SHARE = 0.10
 INODES_SHARE = 0.05
 """The kubelet evicts pods when less than this is free. Free bytes must be below both thresholds."""
 LOW_SPACE_BYTES = 5 << 30

@@ -12,7 +12,9 @@ FILES_MIN, FILES_LOW = 1024, 8192
 
 def inotify(facts: Facts) -> Iterator[Finding]:
     """Inotify limits. When they are reached, programs that watch files fail with "too many open files"."""
-    instances, watches, used = facts.inotify_instances_max, facts.inotify_watches_max, facts.inotify_instances_used
+    instances = facts.inotify_instances_max
+    watches = facts.inotify_watches_max
+    used = facts.inotify_instances_used
     remedy = f"sysctl -w fs.inotify.max_user_instances={max(instances * 4, 1024)}"
     if used >= instances * WARNING_RATIO:
         yield warning(f"{used} of {instances} inotify instances are used", remedy)
@@ -29,7 +31,9 @@ _WATCHES = "sysctl -w fs.inotify.max_user_watches=524288"
 
 def open_files(facts: Facts) -> Iterator[Finding]:
     """Limits of open files. Each connection counts as one. Components raise their own limit as far as they may."""
-    limit, used, host_limit = facts.open_files_max, facts.files_used, facts.files_max
+    limit = facts.open_files_max
+    used = facts.files_used
+    host_limit = facts.files_max
     if limit < FILES_LOW:
         message = f"a process may have only {limit} open files, including connections"
         yield (error if limit < FILES_MIN else warning)(message, "ulimit -n 65536")
@@ -41,7 +45,8 @@ def open_files(facts: Facts) -> Iterator[Finding]:
 
 def pids(facts: Facts) -> Iterator[Finding]:
     """The limit of threads."""
-    used, limit = facts.threads_used, facts.threads_max
+    used = facts.threads_used
+    limit = facts.threads_max
     if used >= limit * WARNING_RATIO:
         remedy = f"sysctl -w kernel.pid_max={min(limit * 4, 4_194_304)} kernel.threads-max={limit * 4}"
         yield warning(f"{used} of {limit} threads are running", remedy)
@@ -52,7 +57,8 @@ def pids(facts: Facts) -> Iterator[Finding]:
 def connections(facts: Facts) -> Iterator[Finding]:
     """The limit of tracked connections. When it is reached, the kernel drops all new connections, not only the
     cluster's."""
-    used, limit = facts.conntrack_used, facts.conntrack_max
+    used = facts.conntrack_used
+    limit = facts.conntrack_max
     if limit and used >= limit * WARNING_RATIO:
         remedy = f"sysctl -w net.netfilter.nf_conntrack_max={limit * 4}"
         yield warning(f"{used} of {limit} connections are tracked; beyond that, new ones are dropped", remedy)

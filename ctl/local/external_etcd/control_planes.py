@@ -26,7 +26,9 @@ class ControlPlanes:
     """The registered control planes. An async context manager; methods raise EtcdError."""
 
     def __init__(self, cluster: LocalCluster) -> None:
-        self._etcd, self._layout, self._settings = client(cluster), cluster.layout, cluster.settings
+        self._etcd = client(cluster)
+        self._layout = cluster.layout
+        self._settings = cluster.settings
 
     async def __aenter__(self) -> Self:
         return self

@@ -125,7 +125,8 @@ async def claim(cluster: LocalCluster, restorer: str = "") -> None:
 
     ``restorer``: see ``RESTORER_KEY``; empty if the cluster is about to start.
     """
-    own, was_up = _identity(cluster.layout), cluster.layout.config.exists()
+    own = _identity(cluster.layout)
+    was_up = cluster.layout.config.exists()
     deadline = asyncio.get_running_loop().time() + WAIT_S
     async with client(cluster) as etcd:
         while True:

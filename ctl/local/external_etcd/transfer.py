@@ -28,13 +28,16 @@ def is_copied(pair: KeyValue) -> bool:
 async def read_objects(cluster: LocalCluster) -> list[tuple[bytes, bytes]]:
     """All objects at one revision, as keys and values. Raises LocalClusterError."""
     pairs: list[tuple[bytes, bytes]] = []
-    start, revision, more = ROOT, 0, True
+    start = ROOT
+    revision = 0
+    more = True
     async with client(cluster) as etcd:
         try:
             while more:
                 page = await etcd.range(start, prefix_end(ROOT), revision=revision, limit=PAGE)
                 pairs += [(pair.key, pair.value) for pair in page.kvs if is_copied(pair)]
-                revision, more = revision or page.header.revision, page.more
+                revision = revision or page.header.revision
+                more = page.more
                 start = page.kvs[-1].key + b"\0" if page.kvs else start
         except errors.EtcdError as err:
             raise to_user_error(cluster.settings, err) from err

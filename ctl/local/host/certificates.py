@@ -96,7 +96,8 @@ def _tls_ports(component: Component, layout: Layout) -> tuple[Path, list[str]]:
 async def _fetch(address: str) -> x509.Certificate:
     """The certificate that a server presents, valid or not. Raises OSError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     host, _, port = address.rpartition(":")
 
     def handshake() -> bytes:

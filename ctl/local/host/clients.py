@@ -41,7 +41,8 @@ def store_tls(layout: Layout) -> "TLS":
     """The credentials for this host's store. Until ``ctl upgrade``, a store of an older version expects the admin's."""
     from knarr.ctl.local.host import processes  # imported late, because it loads asyncio
 
-    admin, process = layout.admin_tls(), processes.read_pid_file(layout.pid_file("store"))
+    admin = layout.admin_tls()
+    process = processes.read_pid_file(layout.pid_file("store"))
     is_older = process is not None and f"--trusted-ca-file={admin.ca}" in processes.command_line(process.pid)
     return admin if is_older else layout.tls(STORE_CLIENT)
 

@@ -13,7 +13,8 @@ from knarr.linux import conntrack, nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
 
 NODE_PORTS = (30000, 32767)
-ACCEPT, DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
+ACCEPT = nft.verdict(nft.ACCEPT)
+DROP = nft.verdict(nft.DROP)
 
 
 @contextmanager
@@ -48,7 +49,8 @@ def _service_networks(settings: Settings) -> list[IPv4Network]:
 
 def table(settings: Settings) -> list[Request]:
     """The transaction that starts holding connections. Pure."""
-    name, chain = f"{settings.bridge}_hold", "new"
+    name = f"{settings.bridge}_hold"
+    chain = "new"
     drops = [_match_destination(network) for network in _service_networks(settings)]
     drops.append([*nft.match_local_destination(), *nft.match_ports(*NODE_PORTS)])
     return nft.transaction(
@@ -62,5 +64,6 @@ def table(settings: Settings) -> list[Request]:
 
 
 def _match_destination(network: IPv4Network) -> list[bytes]:
-    address, mask = network.network_address.packed, network.netmask.packed
+    address = network.network_address.packed
+    mask = network.netmask.packed
     return [*nft.match_ipv4(), *nft.match_network("destination", address, mask)]

@@ -36,7 +36,8 @@ ReadyCheck = Callable[[Sequence[str]], Awaitable[None]]
 
 def prepare(cluster: LocalCluster) -> None:
     """Create the directories and files that the components use. Raises NotWritable, LocalClusterError."""
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     node_layouts = [node.files(layout) for node in nodes(settings)]
     check_socket_paths(cluster)
     try:
@@ -85,7 +86,9 @@ def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     Raises LocalClusterError if one is running with different flags. If only the version of knarr differs, the running
     component is accepted.
     """
-    absent, before, running = [], stored_command_lines(layout), processes.find_all(desired, layout)
+    absent = []
+    before = stored_command_lines(layout)
+    running = processes.find_all(desired, layout)
     for component in desired:
         process = running.get(component.name)
         if process is None:

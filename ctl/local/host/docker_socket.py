@@ -20,7 +20,9 @@ from knarr.storage.files import replace_file
 
 DEFAULT_SOCKET = Path("/run/docker.sock")
 """The default socket of Docker clients, also known as /var/run/docker.sock."""
-UNIT, SYSTEMD_FD, IDLE_S = "knarr-docker", 3, 60.0
+UNIT = "knarr-docker"
+SYSTEMD_FD = 3
+IDLE_S = 60.0
 SOCKET_UNIT = """\
 [Unit]
 Description=Docker's socket, served by knarr
@@ -122,7 +124,8 @@ async def serve_socket(layout: Layout) -> None:
     """The service: proxy the connections of systemd's socket to the engine, and exit when idle."""
     from knarr.streams.pump import join_unix
 
-    starting, clients = asyncio.Lock(), set()
+    starting = asyncio.Lock()
+    clients = set()
 
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         clients.add(writer)

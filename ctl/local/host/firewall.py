@@ -67,7 +67,8 @@ def firewall_warnings(layout: Layout) -> Iterator[None]:
 
 
 def _packets(settings: Settings, cluster_nodes: Iterable[Node], with_services: bool = True) -> Iterator[Packet]:
-    uplink, service = kernel.uplink(), settings.service_cidr.partition("/")[0]
+    uplink = kernel.uplink()
+    service = settings.service_cidr.partition("/")[0]
     for node in (node for node in cluster_nodes if node.pod_cidr):
         pod = node.pod_cidr.partition("/")[0].removesuffix(".0") + ".2"
         yield from pod_packets(node.bridge, pod, uplink)

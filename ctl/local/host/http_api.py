@@ -23,7 +23,8 @@ def decide(cluster: LocalCluster, requested: bool | None) -> tuple[Settings, str
     if settings.rest_postponed and find(apiserver(cluster), cluster.layout):
         return settings, "its port was taken at the start: 'ctl down' and 'ctl up' try again"
     served = replace(settings, rest=True, tokens=True, rest_postponed=False)
-    plain, full = apiserver(cluster), apiserver(LocalCluster(cluster.layout, served))
+    plain = apiserver(cluster)
+    full = apiserver(LocalCluster(cluster.layout, served))
     try:
         check_ports([replace(full, listens=[address for address in full.listens if address not in plain.listens])])
     except AddressTaken as err:

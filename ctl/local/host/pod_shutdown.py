@@ -28,7 +28,8 @@ from knarr.rpc.serving import open_channel
 
 CALL_TIMEOUT_S = 30.0
 """The timeout of a CRI call, besides any grace period."""
-FIRST_REPORT_S, REPORT_INTERVAL_S = 1.0, 10.0
+FIRST_REPORT_S = 1.0
+REPORT_INTERVAL_S = 10.0
 POLL_S = 0.5
 NAMES_MAX = 8
 """How many pods a line of progress names."""
@@ -69,7 +70,9 @@ class RunningPod:
     """A sandbox and its running containers."""
 
     def __init__(self, runtime: NodeRuntime, sandbox: cri.PodSandbox, containers: Sequence[cri.Container]) -> None:
-        self._runtime, self.sandbox, self._containers = runtime, sandbox, containers
+        self._runtime = runtime
+        self.sandbox = sandbox
+        self._containers = containers
         self._exited = {container.metadata.name: asyncio.Event() for container in containers}
         self.name = f"pod {sandbox.metadata.namespace}/{sandbox.metadata.name}"
 
@@ -99,7 +102,8 @@ class RunningPod:
         self, container: cri.Container, plan: "stop_plan.StopPlan", timeout_s: float, warn: Reporter
     ) -> str:
         """Stop a container. Returns why it had to be killed; empty if it exited in time."""
-        grace_s, started_at = min(plan["grace_s"], timeout_s), time.monotonic()
+        grace_s = min(plan["grace_s"], timeout_s)
+        started_at = time.monotonic()
         if not grace_s:
             await self._stop_container(container, 0)
             return ""
@@ -188,9 +192,11 @@ async def run_stops(stops: Mapping[str, Stop], timeout_s: float, report: Reporte
 
     The first Ctrl-C only prints a warning. The second one cancels them, and the result is False.
     """
-    loop, interrupted = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    interrupted = asyncio.Event()
     names = {asyncio.create_task(stop()): name for name, stop in stops.items()}
-    deadline, interrupts = time.monotonic() + timeout_s, 0
+    deadline = time.monotonic() + timeout_s
+    interrupts = 0
 
     def describe() -> str:
         pending = sorted(name for task, name in names.items() if not task.done())
@@ -207,7 +213,8 @@ async def run_stops(stops: Mapping[str, Stop], timeout_s: float, report: Reporte
 
     previous = signal.getsignal(signal.SIGINT)
     loop.add_signal_handler(signal.SIGINT, on_interrupt)
-    finished, aborted = asyncio.gather(*names), asyncio.create_task(interrupted.wait())
+    finished = asyncio.gather(*names)
+    aborted = asyncio.create_task(interrupted.wait())
     try:
         outcomes: list[asyncio.Future[Any]] = [finished, aborted]
         delay_s = FIRST_REPORT_S

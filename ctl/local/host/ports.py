@@ -20,7 +20,8 @@ from knarr.linux import compat, procfs
 from knarr.linux.port_holder import WILDCARDS, find_holder, process_of, servers
 
 TEARDOWN_DEADLINE_S = 60.0
-TCP, ANY = socket.IPPROTO_TCP, "0.0.0.0"
+TCP = socket.IPPROTO_TCP
+ANY = "0.0.0.0"
 FLAG = "--port-offset"
 PORT_OFFSETS = range(0, 19_501, 300)
 """Port offsets for clusters. With any two of them, no port of one cluster is a port of the other. The last one stays
@@ -77,7 +78,8 @@ def network_owner(component: Component) -> str:
 
 def _is_conflicting_proxy(proxy: Mapping[str, str], runtime: Mapping[str, str]) -> bool:
     """Whether these are flags of a proxy with the service addresses of the runtime's cluster, but of another one."""
-    services, state_dir = proxy.get("--service-cidr"), _state_dir(proxy)
+    services = proxy.get("--service-cidr")
+    state_dir = _state_dir(proxy)
     return (
         bool(state_dir)
         and services in runtime.get("--cluster-cidr", "").split(",")
@@ -190,7 +192,8 @@ def find_other_cluster(address: str, port: int, state_dir: Path) -> str:
 def have_same_listener(*sockets: tuple[str, int]) -> bool:
     """Whether one process gets the connections to all of these IPv4 addresses and TCP ports. Only root sees every
     process."""
-    listeners, targets = list(servers(TCP)), _redirected_ports() or {}
+    listeners = list(servers(TCP))
+    targets = _redirected_ports() or {}
     places = [(address, targets.get((address, port), port)) for address, port in sockets]
     owners = {process_of({server.inode for server in listeners if server[:2] == place}) for place in places}
     return len(owners) == 1 and 0 not in owners

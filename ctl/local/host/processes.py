@@ -240,7 +240,8 @@ async def wait_for_exit(pid: int) -> None:
         if err.errno == errno.ESRCH:
             return
         raise
-    loop, exited = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    exited = asyncio.Event()
     loop.add_reader(pidfd, exited.set)
     try:
         await exited.wait()

@@ -25,16 +25,21 @@ async def wait_adjusted_for_load(
 
     Time in which the process had to wait for the CPU or the disk does not count.
     """
-    loop, task = asyncio.get_running_loop(), asyncio.ensure_future(work)
-    effective_s, cpu_before_s, checked_at = 0.0, 0.0, loop.time()
+    loop = asyncio.get_running_loop()
+    task = asyncio.ensure_future(work)
+    effective_s = 0.0
+    cpu_before_s = 0.0
+    checked_at = loop.time()
     try:
         while not (await asyncio.wait([task], timeout=CHECK_INTERVAL_S))[0]:
-            running, now = process(), loop.time()
+            running = process()
+            now = loop.time()
             cpu_s, is_waiting = children.activity(running.pid) if running else (0.0, False)
             effective_s += policy.effective_wait_s(
                 now - checked_at, max(cpu_s - cpu_before_s, 0.0), is_waiting, slowness=1.0
             )
-            cpu_before_s, checked_at = cpu_s, now
+            cpu_before_s = cpu_s
+            checked_at = now
             if effective_s >= deadline_s:
                 raise TimeoutError
         return task.result()
@@ -46,7 +51,8 @@ async def wait_adjusted_for_load(
 @contextmanager
 def waiting_for(what: str, log: Path | None = None) -> Iterator[None]:
     """Periodically print to stderr what the block is waiting for, with the last line of ``log``."""
-    started, done = time.monotonic(), threading.Event()
+    started = time.monotonic()
+    done = threading.Event()
     since = log_size(log) if log else 0
 
     def print_reminder() -> None:

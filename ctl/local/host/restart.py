@@ -44,11 +44,14 @@ def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Componen
 
 def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     """The running components that do not run the installed code: it has changed since they started, or is elsewhere."""
-    changed_at, path, old = _changed_at(), os.environ.get("PYTHONPATH", ""), []
+    changed_at = _changed_at()
+    path = os.environ.get("PYTHONPATH", "")
+    old = []
     for component in desired:
         if (process := processes.find(component, layout)) is None:
             continue
-        argv, started_at = processes.command_line(process.pid), time.time() - process.uptime_s()
+        argv = processes.command_line(process.pid)
+        started_at = time.time() - process.uptime_s()
         if component.argv[0] != sys.executable:  # one of Kubernetes' programs, which knarr's code does not affect
             old += [component] if changed_flags(component, process) else []
             continue

@@ -27,8 +27,12 @@ def event_of(node: str, message: str, now: float) -> core.Event:
     event.metadata.namespace, event.metadata.name = "default", f"{node}.{int(now * 1e9):x}"
     involved = event.involvedObject
     # The uid is the node's name, as in the kubelet's events.
-    involved.apiVersion, involved.kind, involved.name, involved.uid = "v1", "Node", node, node
-    event.source.component, event.source.host = "supervisor", node
+    involved.apiVersion = "v1"
+    involved.kind = "Node"
+    involved.name = node
+    involved.uid = node
+    event.source.component = "supervisor"
+    event.source.host = node
     event.firstTimestamp.seconds = event.lastTimestamp.seconds = int(now)
     return event
 

@@ -248,7 +248,8 @@ class _Supervised:
 
 def supervise(cluster: LocalCluster, desired: Sequence[Component]) -> None:
     """Send the supervisor the components to keep running from now on. Raises LocalClusterError."""
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     environment = processes.environment()
     parts = []
     for component in desired:
@@ -324,7 +325,8 @@ class _Connection:
     """A connection to the supervisor: one request, and its responses. Each is a line of JSON."""
 
     def __init__(self, connected: socket.socket) -> None:
-        self._socket, self._lines = connected, connected.makefile("rb")
+        self._socket = connected
+        self._lines = connected.makefile("rb")
 
     def request(self, request: Mapping[str, Any], timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
         """Send the request and return the first response. Raises LocalClusterError if that is an error, or there is

@@ -38,7 +38,8 @@ class Refused(LocalClusterError):
 
     def __init__(self, code: int, message: str, causes: Sequence[str] = ()) -> None:
         super().__init__(message)
-        self.code, self.causes = code, causes
+        self.code = code
+        self.causes = causes
 
 
 @dataclass(frozen=True)
@@ -114,7 +115,8 @@ def find(address: str, token: jointokens.Token, ca_hash: str) -> DiscoveredClust
         data = ClusterApi(host, port, unverified).call("GET", path)["data"]
     except (Refused, KeyError) as err:
         raise LocalClusterError(f"{address} does not accept other hosts yet: run {REMEDY} there ({err})") from err
-    text, signature = data.get(jointokens.KUBECONFIG, ""), data.get(jointokens.SIGNATURE + token.id)
+    text = data.get(jointokens.KUBECONFIG, "")
+    signature = data.get(jointokens.SIGNATURE + token.id)
     if signature is None:
         raise LocalClusterError(f"the cluster has no valid token {token.id}: run {REMEDY} there")
     if not jointokens.is_signed(text, signature, token):
@@ -151,7 +153,8 @@ def certificate(
     """A certificate for a node's key, in PEM. Waits until it is signed. Raises LocalClusterError."""
     request = nodecertificates.request_for(node, signer, key, hosts)
     api.call("POST", REQUESTS, to_json(request))
-    deadline, pause_s = time.monotonic() + SIGNING_S, 0.01
+    deadline = time.monotonic() + SIGNING_S
+    pause_s = 0.01
     while time.monotonic() < deadline:
         request = from_json(api.call("GET", f"{REQUESTS}/{request.metadata.name}"), unknown=[])
         if request.status.certificate:

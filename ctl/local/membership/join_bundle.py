@@ -23,7 +23,8 @@ from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 CA_FILES = tuple(f"{name}.{suffix}" for name in ("ca", STORE_CA, FRONT_PROXY_CA) for suffix in ("crt", "key"))
 ETCD_FILES = (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key")
-NAME, DATA = "knarr-control-plane-", "parcel"
+NAME = "knarr-control-plane-"
+DATA = "parcel"
 KEY_BYTES, NONCE_BYTES = 32, 12
 API = "rbac.authorization.k8s.io"
 

@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric import ec
 
 NAMESPACE = "kube-system"
-CLUSTER, KUBELET, PROXY = "kubeadm-config", "kubelet-config", "kube-proxy"
+CLUSTER = "kubeadm-config"
+KUBELET = "kubelet-config"
+PROXY = "kube-proxy"
 YEAR = timedelta(days=365)
 PROXY_RESOURCES = (
     *("nodes", "pods", "namespaces", "services", "endpoints", "endpointslices.discovery.k8s.io"),

@@ -94,7 +94,8 @@ def enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settin
 
     Returns the new settings. Raises LocalClusterError.
     """
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     if settings.members:
         return settings
     changed = replace(settings, members="-")
@@ -208,7 +209,8 @@ async def reconcile_own_member(cluster: LocalCluster, report: Callable[[str], No
 
 async def _wait_for_leader(members: Members, settings: Settings, progress: Callable[[str], None]) -> "Member":
     """This host's member, as soon as the store has a leader. Raises LocalClusterError."""
-    deadline, has_reported = asyncio.get_running_loop().time() + LEADER_S, False
+    deadline = asyncio.get_running_loop().time() + LEADER_S
+    has_reported = False
     with waiting_for("a leader of the store"):
         while True:
             reports = await _reports(members)

@@ -72,7 +72,8 @@ def machines(
 
     ``names``: the names of the members at these addresses. ``nodes`` is None if they could not be read.
     """
-    hosts, remaining = list[Machine](), dict(members)
+    hosts = list[Machine]()
+    remaining = dict(members)
     for node in sorted(nodes or (), key=lambda node: (host_address(node), node.metadata.name)):
         address = host_address(node)
         is_first = all(host.address != address for host in hosts)  # a host may run several nodes
@@ -105,7 +106,8 @@ def _node_cells(host: Machine, now: float) -> tuple[str, ...]:
         return host.address, host.member_name or "-", "-", "-", "-", "-"
     ready = meta.find_condition(host.node.status.conditions, "Ready")
     since = human_duration(max(0.0, now - ready.lastTransitionTime.seconds)) if ready is not None else "-"
-    state, release = "Ready" if host.is_ready else "NotReady", release_of(host.node) or "older"
+    state = "Ready" if host.is_ready else "NotReady"
+    release = release_of(host.node) or "older"
     return host.address, host.name, state, since, host.node.spec.podCIDR, release
 
 

@@ -12,8 +12,11 @@ from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 if TYPE_CHECKING:
     from knarr.control.client import Client
 
-NAME, NAMESPACE, KEY = "local-registry-hosting", "kube-public", "localRegistryHosting.v1"
-MANAGED_BY, MANAGER = "app.kubernetes.io/managed-by", "knarr"
+NAME = "local-registry-hosting"
+NAMESPACE = "kube-public"
+KEY = "localRegistryHosting.v1"
+MANAGED_BY = "app.kubernetes.io/managed-by"
+MANAGER = "knarr"
 
 
 async def publish(client: "Client", settings: Settings) -> None:

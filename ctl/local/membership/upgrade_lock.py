@@ -38,7 +38,8 @@ def upgrade_lock(cluster: LocalCluster, force: bool = False) -> Iterator[None]:
     if cluster.settings.control_plane.is_upstream:  # there is no quorum to lose
         yield
         return
-    lock, stopped = _Lock(cluster), threading.Event()
+    lock = _Lock(cluster)
+    stopped = threading.Event()
     lock.take(force)
     renewal = threading.Thread(target=lock.keep, args=(stopped,), name="renewal", daemon=True)
     renewal.start()
@@ -118,5 +119,6 @@ class _Lock:
         spec.renewTime.CopyFrom(times.now_micro())
         if other != self._node:
             spec.acquireTime.CopyFrom(spec.renewTime)
-        spec.holderIdentity, spec.leaseDurationSeconds = self._node, LEASE_S
+        spec.holderIdentity = self._node
+        spec.leaseDurationSeconds = LEASE_S
         run_blocking(self._client.update(lease) if lease.metadata.resourceVersion else self._client.create(lease))

@@ -32,7 +32,8 @@ def upgrade_blockers(target: str, name: str, hosts: Sequence[Machine]) -> Iterat
     if any(host.name == name and host.is_control_plane for host in hosts):
         return
     if behind := [host for host in planes if host.node is not None and release_of(host.node) != target]:
-        names, runs = " and ".join(host.name for host in behind), release_of(behind[0].node) or "an older version"
+        names = " and ".join(host.name for host in behind)
+        runs = release_of(behind[0].node) or "an older version"
         yield f"control planes come first: upgrade {names} from {runs} to {target}"
 
 

@@ -42,7 +42,8 @@ def renew_worker(cluster: LocalCluster, timeout_s: float = 0.0) -> None:
     layout = cluster.layout
     node = nodes(cluster.settings)[0]
     tls = layout.tls(node.kubelet)
-    started, reported = time.monotonic(), ""
+    started = time.monotonic()
+    reported = ""
     _update_ca(tls, api_servers(cluster))
     for pair in (tls, layout.tls(SERVING)):
         _finish_rotation(pair)
@@ -99,13 +100,15 @@ def _read_key(tls: TLS) -> ec.EllipticCurvePrivateKey:
 
 def _request(layout: Layout, node: Node, servers: list[str]) -> None:
     """Get both certificates for the same keys, so that a single file of each pair changes. Raises LocalClusterError."""
-    tls, serving = layout.tls(node.kubelet), layout.tls(SERVING)
+    tls = layout.tls(node.kubelet)
+    serving = layout.tls(SERVING)
     token = renewaltokens.create(_read(tls), _read_key(tls), time.time())
     context = default_context(cafile=str(tls.ca))
     # The client certificate comes last: with it the kubelet sends heartbeats, and the token is refused.
     hosts = (node.name, node.ip)
     requests = ((serving, nodecertificates.SERVING, hosts), (tls, nodecertificates.CLIENT, ()))
-    failures, unreachable = [], set[str]()
+    failures = []
+    unreachable = set[str]()
     for host, port in (address for address in _http_addresses(servers) if address[0] not in unreachable):
         api = discovery.ClusterApi(host, port, context, token)
         try:
@@ -144,7 +147,8 @@ def _update_ca(tls: TLS, servers: list[str]) -> None:
 def _chain_of(server: str) -> list[str]:
     """The unverified certificates that a server presents, in PEM. Raises OSError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     with (
         socket.create_connection(discovery.split_address(server), discovery.TIMEOUT_S) as plain,
         context.wrap_socket(plain) as secure,

@@ -31,7 +31,8 @@ def interfaces() -> dict[IPv4Interface, str]:
     with Netlink() as kernel:
         dump = Request(RTM_GETADDR, NLM_F_DUMP, IFADDRMSG.pack(socket.AF_INET, 0, 0, 0, 0), "list the addresses")
         messages = kernel.request(dump)
-    names, addresses = dict(socket.if_nameindex()), {}
+    names = dict(socket.if_nameindex())
+    addresses = {}
     for message in messages:
         _, length, _, _, index = IFADDRMSG.unpack_from(message.payload)
         address = IPv4Interface((parse_attrs(message.payload[IFADDRMSG.size :])[IFA_LOCAL], length))
@@ -50,7 +51,8 @@ def routes() -> list[Route]:
     with Netlink() as kernel:
         dump = Request(RTM_GETROUTE, NLM_F_DUMP, RTMSG.pack(socket.AF_INET, *[0] * 8), "list the routes")
         messages = kernel.request(dump)
-    names, other_routes = dict(socket.if_nameindex()), []
+    names = dict(socket.if_nameindex())
+    other_routes = []
     for message in messages:
         _, length, _, _, table, protocol, *_ = RTMSG.unpack_from(message.payload)
         parts = parse_attrs(message.payload[RTMSG.size :])

@@ -96,7 +96,8 @@ def apiserver(cluster: LocalCluster) -> Component:
 
 def _upstream_control_plane(cluster: LocalCluster) -> list[Component]:
     """Kubernetes' three programs, under the names of the components that they replace, and knarr's add-ons."""
-    settings, tls = cluster.settings, cluster.layout.tls("addons")
+    settings = cluster.settings
+    tls = cluster.layout.tls("addons")
 
     def component(name: str, argv: Sequence[str]) -> Component:
         address = settings.address(name)
@@ -138,8 +139,10 @@ def _runtimes(cluster: LocalCluster) -> list[Component]:
 def store(cluster: LocalCluster) -> Component:
     """The etcd-compatible store: the only member, or one of several."""
     settings = cluster.settings
-    address, peer = settings.address("store"), settings.store_peer
-    client, tls = f"https://{address}", cluster.layout.tls(PEER)
+    address = settings.address("store")
+    peer = settings.store_peer
+    client = f"https://{address}"
+    tls = cluster.layout.tls(PEER)
     name = settings.node_name if settings.members else "default"
     argv = [
         *_module("knarr.raftstore"),
@@ -165,7 +168,8 @@ def store(cluster: LocalCluster) -> Component:
 
 
 def _own_apiserver(cluster: LocalCluster) -> Component:
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     server, client = layout.tls("apiserver"), layout.tls("apiserver-client")
     urls, access = store_of(layout, settings)
     address = settings.address("apiserver")
@@ -250,7 +254,8 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
     """The agent of one node."""
     settings = cluster.settings
     tls = cluster.layout.tls(SERVING if settings.joined else node.kubelet)
-    files, address = node.files(cluster.layout), settings.at(node.listen_ip, "kubelet")
+    files = node.files(cluster.layout)
+    address = settings.at(node.listen_ip, "kubelet")
     argv = _module("knarr.control", "kubelet") + _client_flags(cluster, node.kubelet)
     argv += [
         f"--node-name={node.name}",
@@ -307,7 +312,8 @@ def hollow(cluster: LocalCluster) -> Component:
 def runtime(cluster: LocalCluster, node: Node) -> Component:
     """The runtime of one node. With an external runtime, this one serves ``ctl image`` and ``ctl container``."""
     settings = cluster.settings
-    files, pod_cidr = node.files(cluster.layout), node.pod_cidr
+    files = node.files(cluster.layout)
+    pod_cidr = node.pod_cidr
     if settings.runtime:
         pod_cidr = settings.pod_cidr if settings.is_founding_host else settings.node_range(-2)
     log_max_size = "" if settings.docker_log_bytes_max is None else str(settings.docker_log_bytes_max or -1)

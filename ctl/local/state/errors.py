@@ -49,7 +49,9 @@ class AddressTaken(LocalClusterError):
     def __init__(
         self, component: str, address: str, holder: str = "", remedy: str = "ctl up --port-offset 300"
     ) -> None:
-        self.component, self.address, self.holder = component, address, holder
+        self.component = component
+        self.address = address
+        self.holder = holder
         by = f" by {holder}" if holder else ""
         super().__init__(
             f"{component} cannot listen on {address}: the port is taken{by}; "

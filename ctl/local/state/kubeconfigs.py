@@ -9,7 +9,8 @@ from knarr.storage.files import replace_file
 
 def write_kubeconfigs(cluster: LocalCluster) -> None:
     """Write one for each identity. They name the files of the certificates, which get renewed. Raises OSError."""
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     identities = [node.kubelet for node in nodes(settings)]
     if not settings.joined:
         identities += ["controllers", "scheduler", "addons", "proxy", "hollow"]

@@ -20,7 +20,8 @@ TEMPLATE = """# How the node runtime reaches registries: one table per registry.
 # ["registry.k8s.io"]
 # mirrors = ["http://127.0.0.1:5000"]
 """
-_HUB, _HUB_URL = "docker.io", "https://registry-1.docker.io"
+_HUB = "docker.io"
+_HUB_URL = "https://registry-1.docker.io"
 
 
 def name_of(mirror: str) -> str:
@@ -47,8 +48,10 @@ def write_registries(cluster: LocalCluster) -> None:
 
     Raises OSError, and LocalClusterError with the text to add to the file.
     """
-    layout, settings = cluster.layout, cluster.settings
-    name, local = name_of(settings.mirror), f"http://{settings.address('registry')}"
+    layout = cluster.layout
+    settings = cluster.settings
+    name = name_of(settings.mirror)
+    local = f"http://{settings.address('registry')}"
     table = _table(name, local)
     if not layout.registries.exists() or read_file(layout.registries) == TEMPLATE.encode():
         if settings.mirror or not layout.registries.exists():

@@ -34,7 +34,8 @@ CA_VALID_FROM = datetime(1970, 1, 1, tzinfo=UTC)
 """Other hosts and kubeconfigs hold copies of a CA, which must stay valid however far the clock is set back."""
 USER_PREFIX = "user-"
 RSA_BITS = 2048
-ADDONS_USER, KUBELET_CLIENT_USER = "knarr:addons", "kube-apiserver-kubelet-client"
+ADDONS_USER = "knarr:addons"
+KUBELET_CLIENT_USER = "kube-apiserver-kubelet-client"
 METRICS_SERVICE = "knarr-metrics"
 """The Service in kube-system by whose name kube-apiserver verifies the certificate of the add-ons."""
 
@@ -159,13 +160,15 @@ def ensure_docker_pki(directory: Path, settings: Settings) -> None:
     now = datetime.now(UTC)
     (directory / "client").mkdir(parents=True, exist_ok=True)
     directory.chmod(0o700)
-    ca, listen_host = _ensure_ca(directory, now), settings.docker_tcp.rpartition(":")[0].strip("[]")
+    ca = _ensure_ca(directory, now)
+    listen_host = settings.docker_tcp.rpartition(":")[0].strip("[]")
     hosts = tuple(dict.fromkeys(("localhost", "127.0.0.1", settings.node_name, settings.node_ip, listen_host)))
     for identity in (Identity("server", "knarr-engine", server=True, hosts=hosts), Identity("client", "knarr-user")):
         if not _is_valid(directory, identity, ca, now):
             _issue(directory, identity, ca, now)
     for name, source in (("ca", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")):
-        copy, content = directory / "client" / f"{name}.pem", (directory / source).read_bytes()
+        copy = directory / "client" / f"{name}.pem"
+        content = (directory / source).read_bytes()
         if not copy.exists() or copy.read_bytes() != content:
             write_private(copy, content, durable=False)
 

@@ -30,7 +30,8 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
     try:
         settings = read_settings(layout) if (is_stored := layout.settings.exists()) else _default_settings()
     except PermissionError:
-        settings, is_stored = _default_settings(), False
+        settings = _default_settings()
+        is_stored = False
     if (requested.get("nodes") or settings.nodes) < settings.nodes and layout.run.exists():
         raise LocalClusterError(
             f"there are {settings.nodes} nodes: to have fewer take the cluster down first ('ctl down')"
@@ -92,7 +93,8 @@ def _apply_published(layout: Layout, settings: Settings) -> Settings:
 
 def _with_current_address(layout: Layout, settings: Settings, requested: str | None) -> Settings:
     """The settings with the address that this host has now, or with ``requested``."""
-    before, has_others = settings.node_ip, bool(settings.joined) or layout.servers.exists()
+    before = settings.node_ip
+    has_others = bool(settings.joined) or layout.servers.exists()
     address = requested or _current_address(settings, has_others, layout.run.exists())
     updated = replace(settings, node_ip=address, card=interface_of(address) or settings.card)
     if address == before:
@@ -123,7 +125,8 @@ def avoid_port_collisions(settings: Settings, others: Container[int]) -> Setting
 
     The two APIs are 1,000 ports apart. The steps differ, so that two ports that have both moved do not meet again.
     """
-    distance, own = PORTS["apiserver"] - PORTS["rest"], settings.port_offset
+    distance = PORTS["apiserver"] - PORTS["rest"]
+    own = settings.port_offset
     return replace(
         settings, rest_step=1 if own - distance in others else 0, api_step=2 if own + distance in others else 0
     )

@@ -50,7 +50,8 @@ def check(settings: Settings) -> None:
 
 
 def _check_ranges(settings: Settings) -> None:
-    pods, services = settings.cluster_cidr, settings.service_cidr
+    pods = settings.cluster_cidr
+    services = settings.service_cidr
     if IPv4Network(pods).overlaps(IPv4Network(services)):
         raise LocalClusterError(f"the pods' range {pods} overlaps the Services' range {services}: change {FLAGS}")
     needed = settings.nodes + (2 if settings.runtime else 0)  # the built-in runtime runs beside an external one

@@ -31,8 +31,10 @@ REPLACEMENTS = {
 
 def apiserver(cluster: LocalCluster, audit_policy: Path) -> list[str]:
     """The command line of kube-apiserver. Raises LocalClusterError."""
-    layout, settings = cluster.layout, cluster.settings
-    kubelet, front_proxy = layout.tls("apiserver-client"), layout.tls(FRONT_PROXY)
+    layout = cluster.layout
+    settings = cluster.settings
+    kubelet = layout.tls("apiserver-client")
+    front_proxy = layout.tls(FRONT_PROXY)
     urls, store = store_of(layout, settings)
     fixed = {
         **_serving(cluster, "apiserver"),
@@ -76,7 +78,8 @@ def apiserver(cluster: LocalCluster, audit_policy: Path) -> list[str]:
     if settings.encrypt is not None:
         fixed["encryption-provider-config"] = layout.encryption
     if settings.audit:
-        defaults["audit-log-path"], defaults["audit-policy-file"] = layout.log("audit"), audit_policy
+        defaults["audit-log-path"] = layout.log("audit")
+        defaults["audit-policy-file"] = audit_policy
         defaults["audit-log-maxsize"] = math.ceil(settings.log_bytes_max / (1 << 20))
         # With 0, kube-apiserver would keep all rotated files.
         defaults["audit-log-maxbackup"] = max(settings.log_files - 1, 1)
@@ -85,7 +88,8 @@ def apiserver(cluster: LocalCluster, audit_policy: Path) -> list[str]:
 
 def controller_manager(cluster: LocalCluster) -> list[str]:
     """The command line of kube-controller-manager. Raises LocalClusterError."""
-    layout, settings = cluster.layout, cluster.settings
+    layout = cluster.layout
+    settings = cluster.settings
     fixed = {**_serving(cluster, "controllers"), "allocate-node-cidrs": "false"}  # the add-ons allocate them
     defaults = {
         **_client(cluster, "controllers"),
@@ -105,7 +109,8 @@ def controller_manager(cluster: LocalCluster) -> list[str]:
 
 def scheduler(cluster: LocalCluster) -> list[str]:
     """The command line of kube-scheduler. Raises LocalClusterError."""
-    fixed, defaults = _serving(cluster, "scheduler"), _client(cluster, "scheduler")
+    fixed = _serving(cluster, "scheduler")
+    defaults = _client(cluster, "scheduler")
     return _command(cluster, "kube-scheduler", fixed, defaults, cluster.settings.scheduler_args)
 
 

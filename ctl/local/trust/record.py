@@ -15,7 +15,8 @@ from knarr.ctl.local.state.local_https import user_directory
 from knarr.storage.files import make_directory, replace_file
 
 VERSION = 1
-BROWSER, SYSTEM = "browsers", "system"
+BROWSER = "browsers"
+SYSTEM = "system"
 
 
 class Entry(NamedTuple):

@@ -12,7 +12,8 @@ from knarr.linux.constants import ST_NOEXEC
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 DIRECTORY_FORM = "a directory that has kube-apiserver, kube-controller-manager and kube-scheduler"
-OLDEST, NEWEST = (1, 31), (1, 36)
+OLDEST = (1, 31)
+NEWEST = (1, 36)
 VERSION_TIMEOUT_S = 30
 
 _ELF_MACHINES = {3: "386", 21: "ppc64le", 22: "s390x", 40: "arm", 62: "amd64", 183: "arm64", 243: "riscv64"}

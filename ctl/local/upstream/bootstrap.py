@@ -24,7 +24,8 @@ from knarr.storage.files import replace_file
 CHECKSUM = "knarr.dev/checksum"
 """The annotation of the objects that knarr keeps up to date, with the checksum of what it last wrote."""
 METRICS_API = "v1beta1.metrics.k8s.io"
-POLL_S, SETTLE_S = 0.1, 60.0
+POLL_S = 0.1
+SETTLE_S = 60.0
 
 
 async def install(cluster: LocalCluster, report: Reporter) -> None:

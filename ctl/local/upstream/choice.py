@@ -45,7 +45,8 @@ def choose(layout: Layout, requested: Mapping[str, Any]) -> dict[str, Any]:
     others = {name: value for name, value in requested.items() if name not in (*SWITCHES, *ARGS, *RELEASE)}
     if os.access(layout.settings, os.F_OK) and os.geteuid() not in (0, layout.settings.stat().st_uid):
         return others  # another user's cluster, which the start reports
-    stored, value = _stored(layout), requested.get("kubernetes_dir")
+    stored = _stored(layout)
+    value = requested.get("kubernetes_dir")
     changes = {name: ",".join(filter(None, requested[name])) for name in SWITCHES if requested.get(name)}
     changes |= {name: shlex.join(filter(None, requested[name])) for name in ARGS if requested.get(name)}
     if stored.joined:
@@ -90,7 +91,8 @@ def version_conflict(before: Version, after: Version) -> str:
 @contextmanager
 def saved_on_success(layout: Layout) -> Iterator[None]:
     """If the start in the block fails, restore the previous choice. The caller holds the lock."""
-    before, is_new = _stored(layout), not _has_objects(layout)
+    before = _stored(layout)
+    is_new = not _has_objects(layout)
     try:
         yield
     except BaseException:

@@ -170,7 +170,9 @@ def _checksum_of(path: Path) -> str:
 
 
 def _download_program(url: str, path: Path, checksum: str) -> None:
-    digest, label, is_terminal = hashlib.sha256(), f"  {path.name:<24}", sys.stderr.isatty()
+    digest = hashlib.sha256()
+    label = f"  {path.name:<24}"
+    is_terminal = sys.stderr.isatty()
     with replacing(path, 0o755) as file:
         try:
             for chunk, total in _fetch(url):

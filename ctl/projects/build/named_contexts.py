@@ -25,7 +25,8 @@ _NAME = "build-context"
 @asynccontextmanager
 async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncIterator[dict[str, str]]:
     """Yield the image for each NAME. Temporary images, built from files, are removed on exit. Raises CtlError."""
-    references, temporary_tags = {}, []
+    references = {}
+    temporary_tags = []
     try:
         for text in texts:
             name, source = parse_context(text)

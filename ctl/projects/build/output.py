@@ -35,7 +35,8 @@ def parse_output(text: str) -> Output:
     if "=" not in text:
         return Output("tar", "-") if text == "-" else Output("local", text)
     fields = dict(part.partition("=")[::2] for part in text.split(","))
-    kind, path = fields.pop("type", ""), fields.pop("dest", "")
+    kind = fields.pop("type", "")
+    path = fields.pop("dest", "")
     push = kind == "registry" or (kind == "image" and fields.pop("push", "false") == "true")
     if kind not in TYPES or fields:
         raise CtlError(f"--output {text}: write type={'|'.join(TYPES)},dest=PATH, or just a directory")

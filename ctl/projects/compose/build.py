@@ -28,7 +28,8 @@ def build(context: Context, project: Project, names: Sequence[str], flags: Seque
     if not names:
         return
     services = project.services | project.inactive
-    graph, names = {}, list(names)
+    graph = {}
+    names = list(names)
     for name in names:  # the list grows during the loop
         contexts = services[name]["build"].get("additional_contexts", {}).values()
         graph[name] = [source.removeprefix("service:") for source in contexts if source.startswith("service:")]

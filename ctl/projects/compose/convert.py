@@ -308,7 +308,8 @@ class Conversion:
 
     def _tmpfs_options(self, name: str, target: str, text: str) -> tuple[int, bool]:
         """The size of a tmpfs in bytes, or 0, and whether it is read-only."""
-        size, options = 0, text.split(",")
+        size = 0
+        options = text.split(",")
         for option in options:
             if re.fullmatch(r"size=\d+[kmgKMG]?", option):
                 size = parse_size(option.removeprefix("size="))
@@ -342,7 +343,8 @@ class Conversion:
         published: Document = {}
         local: Document = {}
         for port in service.get("ports", ()):
-            number, protocol = int(port.get("published", "").partition("-")[0] or 0) or port["target"], port["protocol"]
+            number = int(port.get("published", "").partition("-")[0] or 0) or port["target"]
+            protocol = port["protocol"]
             (published if is_public(port) else local)[service_port_name(protocol, number)] = {
                 "port": number,
                 "targetPort": port["target"],

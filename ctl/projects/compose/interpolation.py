@@ -44,7 +44,8 @@ class UnsetVariableWarning(str):
 
 def interpolate(text: str, variables: Mapping[str, str], warn: Warn) -> str:
     """Expand ``$NAME`` and ``${NAME}`` as a shell does, and ``$$`` to ``$``. Raises ValueError."""
-    result, at = "", 0
+    result = ""
+    at = 0
     while match := _REFERENCE.search(text, at):
         result += text[at : match.start()]
         at = match.end()

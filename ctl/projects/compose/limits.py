@@ -22,7 +22,8 @@ class Budget:
     """The remaining budget for loading one project. Each method raises ValueError if a limit is exceeded."""
 
     def __init__(self) -> None:
-        self._files, self._values = FILES_MAX, VALUES_MAX
+        self._files = FILES_MAX
+        self._values = VALUES_MAX
 
     def charge_file(self) -> None:
         """Count a Compose file."""
@@ -34,7 +35,8 @@ class Budget:
 
     def charge(self, *data: object) -> None:
         """Count all values in mappings, lists and scalars."""
-        pending, count = list(data), 0
+        pending = list(data)
+        count = 0
         for value in pending:  # the list grows during the loop
             if isinstance(value, dict | list):
                 pending += value.values() if isinstance(value, dict) else value

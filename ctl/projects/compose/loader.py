@@ -336,7 +336,8 @@ class _Reader:
         reader = replace(self.with_env_files(directory, [*map(Path, include.get("env_file", ()))]), including=chain)
         included = reader.merged(reader.documents(files))
         for kind in ("services", *RESOURCES):
-            imported, local = included.get(kind, {}), model.get(kind, {})
+            imported = included.get(kind, {})
+            local = model.get(kind, {})
             overridden = {
                 key: self._merge({key: imported[key]}, {key: local[key]})[key] for key in imported if key in local
             }

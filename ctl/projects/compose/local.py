@@ -74,9 +74,11 @@ class LocalConversion(Conversion):
         workload = self.objects.get(("Job", object_name(name))) or self.objects["Deployment", object_name(name)]
         template = workload["spec"]["template"]
         template["spec"].setdefault("terminationGracePeriodSeconds", DOCKER_GRACE_S)
-        policy, annotations = restart_policy_of(service)[0], {}
+        policy = restart_policy_of(service)[0]
+        annotations = {}
         if workload["kind"] == "Job" and policy in ("", "no"):
-            workload["spec"]["backoffLimit"], template["spec"]["restartPolicy"] = 0, "Never"
+            workload["spec"]["backoffLimit"] = 0
+            template["spec"]["restartPolicy"] = "Never"
         elif workload["kind"] == "Deployment" and policy in ("", "no", "on-failure"):
             annotations[KEEP_COMPLETED] = "true"
         if unset := [key for key, value in service.get("environment", {}).items() if value is None]:
@@ -112,7 +114,8 @@ class LocalConversion(Conversion):
                 if replicas_of(service) > 1 and "-" not in port["published"]:  # a second container could not start
                     self._shared_with_engine.add(self.notes[-1])
                 continue
-            address, protocol = "" if is_public(port) else port["host_ip"], port["protocol"].upper()
+            address = "" if is_public(port) else port["host_ip"]
+            protocol = port["protocol"].upper()
             fields = {"containerPort": port["target"], "hostPort": number, "protocol": protocol}
             host_ports[address, number, protocol] = fields | ({"hostIP": address} if address else {})
             annotations = manifest["metadata"].setdefault("annotations", {})

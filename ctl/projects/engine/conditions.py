@@ -9,7 +9,8 @@ from knarr.ctl.lib.errors import fail
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerState
 
-STARTED, COMPLETED = "service_started", "service_completed_successfully"
+STARTED = "service_started"
+COMPLETED = "service_completed_successfully"
 RUNNING_OR_HEALTHY = "running_or_healthy"
 """The condition of ``--wait``."""
 STABLE_S = 0.5
@@ -20,7 +21,8 @@ class Wait:
     """The wait for one container to meet a condition."""
 
     def __init__(self, name: str, condition: str) -> None:
-        self._name, self._condition = name, condition
+        self._name = name
+        self._condition = condition
         self._runs: dict[str, float] = {}
         """When each run of the container was first seen, by its start time."""
         self._was_met = False

@@ -34,8 +34,10 @@ class Container:
     """An item of ``GET /containers/json``."""
 
     def __init__(self, summary: ContainerSummary) -> None:
-        self.summary, self.labels = summary, summary["Labels"]
-        self.id, self.path = summary["Id"], f"/containers/{summary['Id']}"
+        self.summary = summary
+        self.labels = summary["Labels"]
+        self.id = summary["Id"]
+        self.path = f"/containers/{summary['Id']}"
         self.name = name_of(summary)
         self.service: str = self.labels.get(SERVICE, "")
         self.number = int(self.labels.get(NUMBER) or 0)

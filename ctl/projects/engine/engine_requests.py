@@ -231,7 +231,8 @@ def _endpoints(project: Project, name: str, service: Service, aliases: list[str]
 
 def _host_config(service: Service) -> Data:
     """The HostConfig, without ports and mounts."""
-    deploy, logging = service.get("deploy", {}), service.get("logging", {})
+    deploy = service.get("deploy", {})
+    logging = service.get("logging", {})
     limits, reserved = (deploy.get("resources", {}).get(key, {}) for key in ("limits", "reservations"))
     policy, retries = restart_policy_of(service)
     ulimits = {k: v if isinstance(v, dict) else {"soft": v, "hard": v} for k, v in service.get("ulimits", {}).items()}
@@ -271,9 +272,12 @@ def _bind_options(bind: BindOptions) -> Data:
 
 def _mounts(project: Project, service: Service) -> Data:
     """``Binds`` and ``Mounts``. A bind with ``create_host_path`` is in ``Binds``, unless it needs ``recursive``."""
-    binds, mounts = [], []
+    binds = []
+    mounts = []
     for mount in service.get("volumes", ()):
-        source, bind, volume = mount.get("source", ""), mount.get("bind", {}), mount.get("volume", {})
+        source = mount.get("source", "")
+        bind = mount.get("bind", {})
+        volume = mount.get("volume", {})
         if bind.get("create_host_path") and "recursive" not in bind:
             options = ["ro" if mount.get("read_only") else "rw", bind.get("selinux"), bind.get("propagation")]
             binds.append(f"{source}:{mount['target']}:{','.join(filter(None, options))}")

@@ -27,7 +27,8 @@ class Logs:
     """Reads each container's log in its own thread. ``query`` is passed to ``GET /containers/ID/logs``."""
 
     def __init__(self, client: Client, has_prefix: bool = True, has_color: bool = True, **query: object) -> None:
-        self._client, self._query = client, query
+        self._client = client
+        self._query = query
         self.lines = PrefixedLines(has_prefix, has_color)
         self._awaited: list[Container] = []
         self._exits: queue.Queue[tuple[Container, int] | BaseException] = queue.Queue()

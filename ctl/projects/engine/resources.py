@@ -65,7 +65,8 @@ def plan_changes(
     for section, body_of in _BODIES.items():
         kind = section[:-1]
         for key, resource in project.used(section).items():
-            name, body = resource["name"], body_of(project, key)
+            name = resource["name"]
+            body = body_of(project, key)
             body["Labels"][SETTINGS_HASH] = sha256(json.dumps(body, sort_keys=True).encode()).hexdigest()
             existing = find(client.inspect_resource, f"/{kind}s/{name}")
             if not existing or existing["Name"] != name:  # a network also matches by ID prefix
@@ -83,7 +84,8 @@ def apply_change(
     client: Client, project: Project, change: Change, timeout: int | None, extra_labels: Mapping[str, str]
 ) -> None:
     """Create a network or volume. A container finds its networks by name when it starts, so it only has to stop."""
-    kind, name = change.kind, change.body["Name"]
+    kind = change.kind
+    name = change.body["Name"]
     if change.exists:
         ids = {container.id for container in change.users}  # an earlier change may have stopped or removed some
         users = [container for container in containers_of(client, project.name) if container.id in ids]
@@ -141,7 +143,8 @@ def _find_users(
     client: Client, project: Project, services: Collection[str], section: ResourceKind, key: str
 ) -> list[Container]:
     """The containers that use a resource now, or by the file. Raises CtlError if one is not of ``services``."""
-    kind, name = section[:-1], project.model[section][key]["name"]
+    kind = section[:-1]
+    name = project.model[section][key]["name"]
     own = [c for c in containers_of(client, project.name) if c.service in services and not c.is_one_off]
     # A stopped container still holds its volumes, but not its networks.
     current = [*map(Container, client.list_containers(all=kind == "volume", filters={kind: [name]}))]

@@ -32,7 +32,10 @@ class Containers:
         logs: Logs,
         timeout: int | None = None,
     ) -> None:
-        self._context, self._client, self._load, self._logs = context, client, load, logs
+        self._context = context
+        self._client = client
+        self._load = load
+        self._logs = logs
         self._timeout = timeout
         self.is_started = False
         self._stale: set[str] = set()

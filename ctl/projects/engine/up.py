@@ -53,7 +53,9 @@ class Up:
     ) -> None:
         """``started`` are services that were started earlier. Their conditions are awaited too."""
         self._awaited = {*project.services, *started}
-        self._client, self._project, self._timeout = client, project, timeout
+        self._client = client
+        self._project = project
+        self._timeout = timeout
         self._graph = {name: service.get("depends_on", {}) for name, service in project.services.items()}
         self.replaced: set[str] = set()
         """The services whose containers were recreated."""
@@ -64,7 +66,8 @@ class Up:
         self._stopping_dependents = threading.Lock()
         self.cancelled = threading.Event()
         """Cancels all waits, and prevents further containers from being created or started."""
-        self._changes, self._changed = 0, threading.Condition()
+        self._changes = 0
+        self._changed = threading.Condition()
         """How many threads are in ``_changing``."""
 
     def _in_order(self, work: Callable[[str], object], graph: Mapping[str, Collection[str]] | None = None) -> None:
@@ -118,7 +121,8 @@ class Up:
 
     def _converge(self, name: str, recreates: bool | None, renews_volumes: bool) -> None:
         service = self._project.services[name]
-        existing, desired = self._without_replacements(name), replicas_of(service)
+        existing = self._without_replacements(name)
+        desired = replicas_of(service)
         last = max((container.number for container in existing), default=0)
         if recreates is None and existing and desired:
             outdated = self._find_outdated(name, existing)
@@ -150,7 +154,8 @@ class Up:
 
     def _find_outdated(self, name: str, containers: list[Container]) -> list[Container]:
         """The containers that have other settings or another image, or were disconnected from a network."""
-        service, image = self._resolve(self._project.services[name]), self._image(name)["Id"]
+        service = self._resolve(self._project.services[name])
+        image = self._image(name)["Id"]
         hashes = [engine_requests.config_hash(self._project, name, service, is_legacy) for is_legacy in (False, True)]
         networks = [self._project.model["networks"][key] for key in service.get("networks", ())]
         # The name of an external network may be an ID.
@@ -272,7 +277,8 @@ class Up:
             service = self._project.services[name]
             self.wait_for_dependencies(service)
             for container in self._containers(name):
-                since, starts = time.time(), container.summary["State"] not in ("running", "restarting")
+                since = time.time()
+                starts = container.summary["State"] not in ("running", "restarting")
                 with self._changing(name):
                     if starts:
                         self._client.post(f"{container.path}/start")

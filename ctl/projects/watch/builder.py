@@ -66,8 +66,11 @@ class Builder:
     def __init__(
         self, context: Context, images: Images, owner: str, is_quiet: bool, on_done: Callable[[], object]
     ) -> None:
-        self._context, self._images, self._owner = context, images, owner
-        self._is_quiet, self._on_done = is_quiet, on_done
+        self._context = context
+        self._images = images
+        self._owner = owner
+        self._is_quiet = is_quiet
+        self._on_done = on_done
         self.pinned: dict[str, Image] = {}
         """The last successful build of each image, by its ``full_name``."""
         self.failed: set[str] = set()
@@ -113,7 +116,9 @@ class Builder:
 
     def reset(self, project: Project, builds_all: bool) -> None:
         """Continue with a project that was loaded again. The results of the running builds will be discarded."""
-        self._project, self._queued, self.failed = project, {}, set()
+        self._project = project
+        self._queued = {}
+        self.failed = set()
         names = with_bases(project, [name for name, service in project.services.items() if "build" in service])
         self._finished = {name: item for name, item in self._finished.items() if name in names}
         self.request(names if builds_all else ())
@@ -169,7 +174,8 @@ class Builder:
             self.pinned[full_name(image)] = self._images.pin(draft_name(image, self._owner))
 
     def _report(self, job: _Job, error: str) -> None:
-        log, ending = "\n".join([*job.lines, error]).rstrip(), "\n".join([*[*job.lines][-OUTPUT_LINES:], error])
+        log = "\n".join([*job.lines, error]).rstrip()
+        ending = "\n".join([*[*job.lines][-OUTPUT_LINES:], error])
         result = Build(False, time.time(), time.monotonic() - job.started_at, ending if error else "", log)
         self._finished |= dict.fromkeys(job.services, result)
         if error:
@@ -231,7 +237,8 @@ def _resources(project: Project, name: str) -> set[str]:
 
 def with_bases(project: Project, names: Collection[str]) -> set[str]:
     """``names``, and the services whose images their builds use, also if those are not selected."""
-    result, services = list(names), project.services | project.inactive
+    result = list(names)
+    services = project.services | project.inactive
     for name in result:  # the list grows during the loop
         bases = {base for base in bases_of(project, name).values() if "build" in services.get(base, {})}
         result += bases - {*result}

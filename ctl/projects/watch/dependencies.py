@@ -31,7 +31,8 @@ def awaited_build(
     """
     if name in unbuilt:
         return name
-    services, needed = project.services, [name]
+    services = project.services
+    needed = [name]
     for current in needed:  # the list grows during the loop
         needed += sorted((services[current].get("depends_on", {}).keys() & services.keys()) - {*needed})
     for other in needed[1:]:

@@ -51,7 +51,8 @@ class Images:
     """The node's image store."""
 
     def __init__(self, context: Context) -> None:
-        self._context, self._endpoint = context, context.ensure_runtime()
+        self._context = context
+        self._endpoint = context.ensure_runtime()
         self._built: dict[str, str] = {}
         self._replaced: set[str] = set()
         self._owner = ""

@@ -134,7 +134,8 @@ class Loop:
 
     def reload(self) -> None:
         """Load the project again, as after a change of its files."""
-        self._needs_load, self.error = True, ""
+        self._needs_load = True
+        self.error = ""
         self.wake()
 
     def fail_deployment(self, text: str) -> None:
@@ -161,7 +162,8 @@ class Loop:
         self._target = target
         try:
             self._load(is_running)
-            pruned_at, is_announced = time.monotonic(), False
+            pruned_at = time.monotonic()
+            is_announced = False
             while True:
                 self._converge()
                 if not is_announced and (self.error or not self.builder.in_progress):
@@ -233,11 +235,14 @@ class Loop:
             if rule.initial_sync and rule.target:
                 for change in self._watcher.files_of(rule):
                     self.overlays[rule.service].add(change)
-        self._needs_load, self._needs_full_deploy = False, not is_running
-        self._loaded_at, self._sync_errors = time.monotonic(), {}
+        self._needs_load = False
+        self._needs_full_deploy = not is_running
+        self._loaded_at = time.monotonic()
+        self._sync_errors = {}
 
     def _update_rules(self) -> None:
-        self._rules, self._needs_rules = rules_of(self._project, warn), False
+        self._rules = rules_of(self._project, warn)
+        self._needs_rules = False
         self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
 
     def _handle(self, changes: Sequence[Change], is_deferred: bool = False) -> None:
@@ -353,7 +358,8 @@ class Loop:
             self.on_change()
             with self.extension.deploying():
                 self._target.deploy(self.overlays, None if self._needs_full_deploy else due, held)
-            self._needs_full_deploy, self._undeployed = False, held
+            self._needs_full_deploy = False
+            self._undeployed = held
             self._sync_errors = {name: text for name, text in self._sync_errors.items() if name not in due}
 
     def _report_failure(self, text: str) -> None:

@@ -55,7 +55,8 @@ class Overlay:
 
     def add(self, change: Change) -> None:
         """Record the change of a rule that has a target."""
-        rule, is_directory = change.rule, any(stamp.is_directory for stamp in [change.new or change.old] if stamp)
+        rule = change.rule
+        is_directory = any(stamp.is_directory for stamp in [change.new or change.old] if stamp)
         target = rule.target_of(change.path, is_directory)
         root = posixpath.dirname(target) if change.path == rule.path else posixpath.normpath(rule.target)
         is_in_image = rule.context is not None and not (rule.initial_sync and change.new)
@@ -99,7 +100,10 @@ def archive(sources: Mapping[str, Path]) -> bytes:
             with suppress(FileNotFoundError, NotADirectoryError):  # the next change reports it
                 tar.inodes.clear()  # type: ignore[attr-defined]  # store hard links as files
                 member = tar.gettarinfo(source, name.lstrip("/"))
-                member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
+                member.uid = 0
+                member.gid = 0
+                member.uname = ""
+                member.gname = ""
                 member.mtime = time.time()  # programs that reload files compare times
                 content = source.read_bytes() if member.isreg() else b""  # its size may have changed
                 member.size = len(content)

@@ -122,7 +122,8 @@ def has_sync_rules(project: Project, name: str) -> bool:
 
 def _service_rules(name: str, service: Service, warn: Callable[[str], object]) -> Iterator[Rule]:
     """Without ``develop.watch``, each change in a build context causes a rebuild. One of the Dockerfile always does."""
-    context, dockerignore = None, tuple[str, ...]()
+    context = None
+    dockerignore = tuple[str, ...]()
     binds = {
         m["target"]: Path(m["source"]) for m in service.get("volumes", ()) if m["type"] == "bind" and "source" in m
     }
@@ -147,7 +148,8 @@ def _service_rules(name: str, service: Service, warn: Callable[[str], object]) -
         path = Path(item["path"]).resolve()
         if not path.exists():
             warn(f"{where}: {path} does not exist yet")
-        target, mounted = "", ()
+        target = ""
+        mounted = ()
         if item["action"].startswith("sync"):
             target, mounted = _without_binds(path, _absolute_target(where, item["target"], service), binds)
             if not target:

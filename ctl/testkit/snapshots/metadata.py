@@ -18,7 +18,9 @@ from knarr.ctl.local.backup.scratch import content_of, recover
 
 FORMAT = 2
 """Format 2 adds Kubernetes' control plane. Other snapshots are written as format 1, which earlier releases read."""
-METADATA, BACKUP, VOLUMES = "snapshot.json", "backup.tar", "volumes"
+METADATA = "snapshot.json"
+BACKUP = "backup.tar"
+VOLUMES = "volumes"
 
 
 @dataclass(frozen=True)
@@ -77,7 +79,8 @@ def read_metadata(directory: Path) -> Snapshot:
             } if all(isinstance(text, str) for text in (*specs, *ready, *volumes)) and all(
                 isinstance(port, int) for port in ports
             ):
-                images, files = stored.get("user_images", {}), stored.get("files", {})
+                images = stored.get("user_images", {})
+                files = stored.get("files", {})
                 if isinstance(images, dict) and is_checksums(files):
                     programs = str(stored.get("kubernetes_dir", "")), str(stored.get("kubernetes_version", ""))
                     return Snapshot(containers, nodes, specs, ready, volumes, ports, images, files, *programs)

@@ -11,7 +11,8 @@ from typing import Any
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.testkit.rest import RestClient
 
-POLL_S, TIMEOUT_S = 0.1, 300.0
+POLL_S = 0.1
+TIMEOUT_S = 300.0
 WORKLOADS = ("deployments", "statefulsets", "daemonsets")
 
 

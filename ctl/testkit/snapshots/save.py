@@ -63,7 +63,9 @@ def _save_with_containers(layout: Layout, directory: Path, ready: list[str], res
     """Save objects, images and volumes. Returns the names of the volumes."""
     from knarr.ctl.local.backup import volume_archives  # needs Linux
 
-    cluster, settings, api = Cluster(state_dir=layout.state_dir), read_settings(layout), RestClient(layout)
+    cluster = Cluster(state_dir=layout.state_dir)
+    settings = read_settings(layout)
+    api = RestClient(layout)
     cluster.ctl("backup", "create", str(directory / BACKUP))
     for node in reversed(nodes(settings)):  # the first node builds, so its names take precedence
         share_images(node.files(layout).state_dir, directory, is_independent=True)

@@ -81,7 +81,8 @@ def _attributes(
         if word != "*":
             cli.echo(f"Warning: the server doesn't have a resource type '{word}'\n", err=True)
         return attributes
-    attributes.resource, attributes.group = kind.plural, kind.group
+    attributes.resource = kind.plural
+    attributes.group = kind.group
     if not kind.namespaced:
         cli.echo(f"Warning: resource '{kind.plural}' is not namespace scoped" + _in_group(kind.group) + "\n", err=True)
         attributes.namespace = ""

@@ -24,7 +24,8 @@ async def write_each(
     Results are printed immediately. Documents are printed at the end, several as one List. Raises what ``for_each``
     raises.
     """
-    parsed, written = parse_output(output_format), []
+    parsed = parse_output(output_format)
+    written = []
 
     async def write_one(target: Target) -> None:
         obj, outcome = await write(target)

@@ -32,7 +32,8 @@ def apply_patch(obj: ApiObject, text: str, patch_type: str) -> Any:
     from knarr.control.api.codec import from_json, to_json
     from knarr.control.api.patching.patch import PatchError, apply_operations, merge, strategic
 
-    patch, before = parse_patch(text, patch_type), to_json(obj)
+    patch = parse_patch(text, patch_type)
+    before = to_json(obj)
     try:
         if patch_type == "strategic":
             return from_json(strategic(before, patch, obj.DESCRIPTOR))

@@ -25,7 +25,9 @@ def progress(obj: Any) -> tuple[str, bool]:
 
 
 def _of_deployment(deployment: apps.Deployment) -> tuple[str, bool]:
-    name, spec, status = deployment.metadata.name, deployment.spec, deployment.status
+    name = deployment.metadata.name
+    spec = deployment.spec
+    status = deployment.status
     for condition in status.conditions:
         if condition.type == "Progressing" and condition.reason == "ProgressDeadlineExceeded":
             raise CtlError(f'deployment "{name}" exceeded its progress deadline')
@@ -36,14 +38,17 @@ def _of_deployment(deployment: apps.Deployment) -> tuple[str, bool]:
         old = status.replicas - status.updatedReplicas
         return f"{waiting}{old} old replicas are pending termination...", False
     if status.availableReplicas < status.updatedReplicas:
-        available, updated = status.availableReplicas, status.updatedReplicas
+        available = status.availableReplicas
+        updated = status.updatedReplicas
         return f"{waiting}{available} of {updated} updated replicas are available...", False
     return f'deployment "{name}" successfully rolled out', True
 
 
 def _of_daemon_set(daemons: apps.DaemonSet) -> tuple[str, bool]:
-    name, status = daemons.metadata.name, daemons.status
-    waiting, desired = f'Waiting for daemon set "{name}" rollout to finish: ', status.desiredNumberScheduled
+    name = daemons.metadata.name
+    status = daemons.status
+    waiting = f'Waiting for daemon set "{name}" rollout to finish: '
+    desired = status.desiredNumberScheduled
     if status.updatedNumberScheduled < desired:
         return f"{waiting}{status.updatedNumberScheduled} out of {desired} new pods have been updated...", False
     if status.numberAvailable < desired:
@@ -55,7 +60,8 @@ def _of_stateful_set(stateful: apps.StatefulSet) -> tuple[str, bool]:
     spec, status = stateful.spec, stateful.status
     if status.readyReplicas < spec.replicas:
         return f"Waiting for {spec.replicas - status.readyReplicas} pods to be ready...", False
-    desired, updated = spec.replicas - spec.updateStrategy.rollingUpdate.partition, status.updatedReplicas
+    desired = spec.replicas - spec.updateStrategy.rollingUpdate.partition
+    updated = status.updatedReplicas
     if updated < desired:
         progress = f"{updated} out of {desired} new pods have been updated..."
         return f"Waiting for partitioned roll out to finish: {progress}", False

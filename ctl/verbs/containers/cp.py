@@ -147,7 +147,8 @@ def unpack_files(directory: Path, archive: BinaryIO) -> None:
 async def _upload(files: _Container, source: str, path: str, flags: Sequence[str]) -> None:
     """Copy to the container: into ``path`` if that is a directory, else under that name. Of ``DIRECTORY/.``, only the
     contents go into a directory."""
-    local, remote = Path(source), PurePosixPath(path)
+    local = Path(source)
+    remote = PurePosixPath(path)
     if not local.exists():
         raise CtlError(f"{source} doesn't exist in local filesystem")
     name = source.rstrip("/").rpartition("/")[2]  # pathlib drops a final "."

@@ -63,7 +63,8 @@ async def port_forward(
     namespace = context.current_namespace()
     forwards = [parse_forward(text) for text in ports]
     # Report invalid names and ports now, not at the first connection.
-    pod, service = await resolve_pod(client, name, namespace), await service_of(client, name, namespace)
+    pod = await resolve_pod(client, name, namespace)
+    service = await service_of(client, name, namespace)
     async with asyncio.TaskGroup() as tasks:
         for forward in forwards:
             port, target = find_port(forward.remote, pod, service)

@@ -69,7 +69,8 @@ async def _show(context: Context, objects: Sequence[Any], output_format: str) ->
 
 
 async def _create(context: Context, objects: Sequence[Any], mode: str, output_format: str) -> None:
-    namespace, explicit = context.current_namespace(), context.namespace is not None
+    namespace = context.current_namespace()
+    explicit = context.namespace is not None
 
     async def create_one(obj: Any) -> tuple[Any, str]:
         apply_namespace(obj, namespace, explicit)

@@ -56,7 +56,8 @@ def _add(spec: networking.IngressSpec, text: str) -> None:
     match = RULE.fullmatch(text)
     if match is None:
         raise CtlError(f'rule "{text}" is not of the form HOST/PATH=SERVICE:PORT[,tls[=SECRET]]')
-    host, path = match["host"], match["path"] or ""
+    host = match["host"]
+    path = match["path"] or ""
     rule = next((existing for existing in spec.rules if existing.host == host), None) or spec.rules.add(host=host)
     kind = "Prefix" if path.endswith("*") else "Exact"
     entry = rule.ingressRuleValue.http.paths.add(path=path.removesuffix("*"), pathType=kind)

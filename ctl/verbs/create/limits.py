@@ -46,7 +46,8 @@ def priority_class(
 ) -> scheduling.PriorityClass:
     """Create a priority class: 'ctl create priorityclass high --value=1000'."""
     obj = scheduling.PriorityClass(metadata={"name": name}, value=value, description=description)
-    obj.globalDefault, obj.preemptionPolicy = global_default, preemption_policy
+    obj.globalDefault = global_default
+    obj.preemptionPolicy = preemption_policy
     return obj
 
 

@@ -44,7 +44,10 @@ def token(
         raise CtlError("--bound-object-kind and --bound-object-name must be used together")
     if kind:
         reference = request.spec.boundObjectRef
-        reference.apiVersion, reference.kind, reference.name, reference.uid = "v1", kind, bound, uid
+        reference.apiVersion = "v1"
+        reference.kind = kind
+        reference.name = bound
+        reference.uid = uid
     run_blocking(_print(context, name, request, output_format))
 
 

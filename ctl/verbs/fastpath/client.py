@@ -29,7 +29,9 @@ class Server:
         """Raises OSError for a certificate that cannot be used, AttributeError if this Python is not supported."""
         from knarr.rpc.lite_tls import Files
 
-        self.address, self.namespace, self.messages = access.server, namespace, messages
+        self.address = access.server
+        self.namespace = namespace
+        self.messages = messages
         self._files: Any = Files(access.cert, access.key, access.ca)
 
     def read(self, method: str, request: Any, response_type: str) -> Any:

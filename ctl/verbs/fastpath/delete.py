@@ -49,7 +49,8 @@ def delete(context: Context, **values: Any) -> None:
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     """Delete the objects on the server. Returns False, with nothing changed, if the fast path does not apply."""
-    files, targets = values["files"], split(values["resources"])
+    files = values["files"]
+    targets = split(values["resources"])
     if bool(files) == bool(targets) or values["output_format"] not in ("", "name"):
         return False
     selection: tuple[str, ...]

@@ -143,12 +143,15 @@ def _watch(server: Server, values: dict[str, Any]) -> bool:
 
     from knarr.rpc.blocking_client import CallFailed
 
-    printer, version, failed_at = StreamingTable(), "", 0.0
+    printer = StreamingTable()
+    version = ""
+    failed_at = 0.0
     while True:
         request = _request(server, values, only_changes=values["watch_only"], resource_version=version)
         try:
             for table in server.call("WatchTables", request, "Table", None):
-                version, failed_at = table.resource_version, 0.0
+                version = table.resource_version
+                failed_at = 0.0
                 has_header = not printer.widths and not values["no_headers"]
                 cli.echo(printer.text(_rows(table)[0 if has_header else 1 :]), nl=False)
         except CallFailed as err:

@@ -165,7 +165,9 @@ def plan_undo(kind: Kind, name: str, past: Sequence[pb.Version], versions: Set[s
     if not indexes or (indexes[0] == 0 and past[0].verb != "create"):
         raise CtlError(f"{title}: there is no change to undo in the retained history")
     reverted = frozenset(past[at].resource_version for at in indexes)
-    before, after, now = states[indexes[0] - 1] if indexes[0] else None, states[indexes[-1]], states[-1]
+    before = states[indexes[0] - 1] if indexes[0] else None
+    after = states[indexes[-1]]
+    now = states[-1]
     if now is None:
         if after is not None and not after.metadata.HasField("deletionTimestamp"):  # a later change has deleted it
             return UndoPlan(title, None, None, reverted)

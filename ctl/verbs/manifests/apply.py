@@ -69,7 +69,8 @@ async def apply(
         warn_ignored("without --prune", {"--all": everything, "--prune-allowlist": allowed})
         warn_ignored("without --prune or --force", {} if force else rules.given_flags())
     warn_ignored("with --server-side", {"--overwrite": server_side and not overwrite})
-    namespace, explicit = context.current_namespace(), context.namespace is not None
+    namespace = context.current_namespace()
+    explicit = context.namespace is not None
     manifests = definitions_first(read_manifests(files, recursive, validate, selector))
     if not manifests:
         raise CtlError("no objects passed to apply")
@@ -140,7 +141,8 @@ async def apply_on_server(
     configuration = configuration_of(obj, manifest.known_fields())
     if not configuration["metadata"]["annotations"]:
         del configuration["metadata"]["annotations"]
-    manager, dry_run = manager or SERVER_SIDE_MANAGER, mode == "server"
+    manager = manager or SERVER_SIDE_MANAGER
+    dry_run = mode == "server"
 
     async def send() -> Any:
         name, namespace = obj.metadata.name, obj.metadata.namespace

@@ -64,7 +64,8 @@ async def diff(
     if force_conflicts and not server_side:
         cli.echo("error: --force-conflicts only works with --server-side", err=True)
         raise Failure(FAILED)
-    namespace, explicit = context.current_namespace(), context.namespace is not None
+    namespace = context.current_namespace()
+    explicit = context.namespace is not None
     differs = False
 
     async def dry_apply(manifest: Manifest) -> Any:
@@ -94,7 +95,8 @@ async def _difference(
     client: Client, manifest: Manifest, dry_apply: Callable[[Manifest], Awaitable[Any]], with_managers: bool
 ) -> Iterator[str]:
     obj = manifest.obj
-    kind, name = by_message(obj), obj.metadata.name
+    kind = by_message(obj)
+    name = obj.metadata.name
     try:
         before = _data(await client.get(type(obj), name, namespace=obj.metadata.namespace), with_managers)
     except errors.NotFound:
@@ -118,7 +120,8 @@ async def _diff_history(
     from knarr.protos.knarr import insight_pb2 as pb
 
     kind, name = one_object(words)
-    ref, now = reference(context, words), datetime.now().astimezone()
+    ref = reference(context, words)
+    now = datetime.now().astimezone()
 
     async def state(text: str) -> tuple[dict[str, Any], str]:
         moment = await client.moment(parse_moment(text, now))

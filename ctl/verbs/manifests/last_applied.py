@@ -72,7 +72,8 @@ async def set_(
     """Set the last-applied-configuration annotation of objects from files, without applying the files."""
     if not files:
         raise CtlError("must specify one of -f and -k")
-    namespace, explicit = context.current_namespace(), context.namespace is not None
+    namespace = context.current_namespace()
+    explicit = context.namespace is not None
 
     async def set_one(manifest: Manifest) -> tuple[Any, str]:
         obj = apply_namespace(manifest.obj, namespace, explicit)

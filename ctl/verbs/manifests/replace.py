@@ -66,7 +66,8 @@ async def replace(
         return send_raw(context, "PUT", raw, files)
     if force and dry_run != "none":
         raise CtlError("--dry-run can not be used when --force is set")
-    namespace, explicit = context.current_namespace(), context.namespace is not None
+    namespace = context.current_namespace()
+    explicit = context.namespace is not None
 
     async def replace_one(manifest: Manifest) -> tuple[Any, str]:
         obj = apply_namespace(manifest.obj, namespace, explicit)

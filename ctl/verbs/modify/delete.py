@@ -52,7 +52,8 @@ async def delete(
         raise CtlError(f"unexpected -o output mode: {output_format}; only '-o name' is supported")
     if which["everything"] and any(names for _, names in split(resources)):
         raise CtlError("name cannot be provided when a selector is specified")
-    grace, timeout_s = grace_s(grace_period, now, force), parse_duration(timeout)
+    grace = grace_s(grace_period, now, force)
+    timeout_s = parse_duration(timeout)
     if force or not wait:
         warn_ignored("with --force or --wait=false", {"--timeout": timeout_s})
     targets = await find_targets(context, client, resources, by_file_labels=True, **which)
@@ -113,7 +114,8 @@ async def _delete(
     output_format: str,
 ) -> tuple[list[tuple[Target, Any]], bool]:
     """Delete all targets. Returns the deleted ones with the server's responses, and whether any failed."""
-    done, failed = [], False
+    done = []
+    failed = False
     for target in targets:
         try:
             response = await client.delete(

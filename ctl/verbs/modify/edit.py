@@ -57,7 +57,8 @@ async def _edit(client: Client, kind: Kind, name: str, namespace: str, subresour
 
 def edit_document(before: dict[str, Any], message: type[Any]) -> dict[str, Any] | None:
     """Let the user edit ``before``. If the result is invalid, open the editor again, with the errors at the top."""
-    text, error_header = to_yaml(before), ""
+    text = to_yaml(before)
+    error_header = ""
     while True:
         saved = _open_editor(HEADER + error_header + text)
         text = "".join(line for line in saved.splitlines(keepends=True) if not line.startswith("#"))

@@ -227,7 +227,8 @@ async def _variables_from(
             cli.echo(f"Warning: key {key} transferred to {env_name}", err=True)
         variable = core.EnvVar(name=prefix + env_name)
         reference = getattr(variable.valueFrom, field)
-        reference.key, reference.localObjectReference.name = key, name
+        reference.key = key
+        reference.localObjectReference.name = name
         variables.append(variable)
     return variables
 

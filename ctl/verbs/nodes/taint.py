@@ -78,7 +78,8 @@ async def taint(
     if words[0] not in (kind.plural, kind.singular, *kind.short_names):
         raise CtlError(f"invalid resource type {words[0]}, only node types are supported")
     first = next((at for at, word in enumerate(words) if ":" in word or word.endswith("-")), len(words))
-    names, changes = list(words[1:first]), [parse_taint(word) for word in words[first:]]
+    names = list(words[1:first])
+    changes = [parse_taint(word) for word in words[first:]]
     if not changes:
         raise CtlError("at least one taint update is required: KEY=VALUE:EFFECT sets, KEY- removes")
     added = {(taint.key, effect) for taint, removes in changes if not removes for effect in (taint.effect, "")}

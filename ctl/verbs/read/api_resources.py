@@ -66,7 +66,8 @@ async def api_resources(
     preferred: dict[tuple[str, str], Resource] = {}  # the server lists the preferred version of a kind first
     for resource in await client.resources():
         preferred.setdefault((_group(resource), resource.plural), resource)
-    needed, members = {*verbs} - {""}, {*categories} - {""}
+    needed = {*verbs} - {""}
+    members = {*categories} - {""}
     resources = [
         resource
         for resource in preferred.values()

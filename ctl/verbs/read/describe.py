@@ -60,7 +60,8 @@ async def _objects(
         return await list_all(client, request.kind, scope, selector, field_selector), []
     if selector or field_selector:
         raise CtlError("name cannot be provided when a selector is specified")
-    objects, missing = [], []
+    objects = []
+    missing = []
     for name in request.names:
         try:
             objects.append(await client.get(request.kind.message, name, namespace=scope))

@@ -42,7 +42,8 @@ def explain(
     for at, step in enumerate(steps):
         properties = _inner(schema, definitions).get("properties", {})
         if step not in properties:
-            known, parent = ", ".join(sorted(properties)) or "no fields", ".".join([word, *steps[:at]])
+            known = ", ".join(sorted(properties)) or "no fields"
+            parent = ".".join([word, *steps[:at]])
             raise CtlError(f'field "{step}" does not exist in {parent}; it has: {known}')
         schema = properties[step]
     if kind.group:
@@ -104,7 +105,8 @@ def _schema_lines(
     ancestors: Sequence[Schema] = (),
 ) -> Iterator[str]:
     """The lines for the fields of a schema. A schema that contains itself is not shown again below itself."""
-    definitions, ancestors = definitions or {}, (*ancestors, schema)
+    definitions = definitions or {}
+    ancestors = (*ancestors, schema)
     for name, field in sorted(schema.get("properties", {}).items()):
         marker = " -required-" if name in schema.get("required", ()) else ""
         yield f"{'  ' * depth}{name}\t<{_type(field, definitions)}>{marker}"

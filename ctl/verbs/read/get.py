@@ -198,7 +198,8 @@ async def fetch(client: Client, request: Request, options: Options) -> tuple[lis
     if not request.names:
         selectors = options.selector, options.field_selector
         return await list_all(client, request.kind, namespace, *selectors, options.version), []
-    objects, missing = [], []
+    objects = []
+    missing = []
     for name in request.names:
         try:
             objects.append(await get_one(client, request.kind, namespace, name, options.version))
@@ -242,7 +243,8 @@ class Table:
     """A table for one kind. It keeps its column widths, so that rows printed later are aligned."""
 
     def __init__(self, kind: Kind, options: Options) -> None:
-        self.kind, self.options = kind, options
+        self.kind = kind
+        self.options = options
         self.columns = Columns(
             kind,
             wide=options.output.wide,
@@ -282,7 +284,8 @@ async def _watch(client: Client, requests: Sequence[Request], options: Options, 
 
 
 async def _follow(client: Client, request: Request, options: Options, only_changes: bool) -> None:
-    table, namespace = Table(request.kind, options), options.namespace if request.kind.namespaced else ""
+    table = Table(request.kind, options)
+    namespace = options.namespace if request.kind.namespaced else ""
     fields = f"metadata.name={request.names[0]}" if request.names else options.field_selector
     while True:
         page = await client.list(request.kind.message, namespace or None, options.selector, fields)

@@ -35,8 +35,10 @@ from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 if TYPE_CHECKING:
     from knarr.protos.k8s.core_v1_pb2 import Service
 
-POLL_S, POLL_S_MAX = 0.05, 0.5
-SETTLE_S, STABLE_S = 5.0, 1.0
+POLL_S = 0.05
+POLL_S_MAX = 0.5
+SETTLE_S = 5.0
+STABLE_S = 1.0
 RESTARTS_MIN = 2
 """The first restart is immediate and the second comes after 10 s, so a short outage of a dependency is tolerated."""
 IMAGE_ERRORS = ("ErrImageNeverPull", "InvalidImageName", "ErrImagePull", "ImagePullBackOff")
@@ -93,7 +95,8 @@ class Progress:
         if all(item.state > State.PROGRESSING and item.crash not in self._old_crashes for item in pending.values()):
             is_stuck = bool(pending) and now - self._progressed >= SETTLE_S
         else:
-            is_stuck, self._progressed = False, now
+            is_stuck = False
+            self._progressed = now
         if is_stuck or any(verdict.state == State.FAILED for verdict in pending.values()):
             raise CtlError(_describe(pending))
         return pending
@@ -149,7 +152,8 @@ async def check_target(client: Client, target: Target) -> Verdict:
 
 async def _current_pods(client: Client, kind: str, obj: Any) -> list[Pod]:
     """The pods of a controller's current template: the failures of older ones are about to be replaced."""
-    namespace, selector = obj.metadata.namespace, selector_of(obj) or ""
+    namespace = obj.metadata.namespace
+    selector = selector_of(obj) or ""
     if kind != "Job" and obj.status.observedGeneration < obj.metadata.generation:
         return []
     owners = [obj]
@@ -172,7 +176,8 @@ async def _check_service(client: Client, service: "Service") -> Verdict:
     """A Service need not have pods, but those that are ready must be its endpoints."""
     if not service.spec.selector or service.spec.type == "ExternalName":
         return READY
-    namespace, label = service.metadata.namespace, f"kubernetes.io/service-name={service.metadata.name}"
+    namespace = service.metadata.namespace
+    label = f"kubernetes.io/service-name={service.metadata.name}"
     pods = (await client.list(Pod, namespace, selector_of(service) or "")).items
     slices = (await client.list(EndpointSlice, namespace, label)).items
     published = {endpoint.targetRef.name for item in slices for endpoint in item.endpoints if endpoint.conditions.ready}
@@ -263,7 +268,8 @@ def check_pod(pod: Pod) -> Verdict:
 def _pod_problems(pod: Pod) -> Iterator[Verdict]:
     has_failed = pod.status.phase == "Failed"
     for container in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
-        waiting, name = container.state.waiting, f"container {container.name}"
+        waiting = container.state.waiting
+        name = f"container {container.name}"
         is_terminated = container.state.HasField("terminated")
         last = (container.state if is_terminated else container.lastState).terminated
         outcome = f"exit code {last.exitCode}, {': '.join(filter(None, (last.reason, last.message.strip())))}"

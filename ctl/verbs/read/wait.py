@@ -39,7 +39,8 @@ def parse_goal(text: str) -> Goal:
         name, _, status = rest.partition("=")
         return lambda obj: obj is not None and _condition(to_json(obj), name, status or "true")
     if form == "jsonpath" and (match := _JSONPATH_GOAL.fullmatch(rest)):
-        path, value = match[1], None if match[2] is None else match[2].strip("'\"")
+        path = match[1]
+        value = None if match[2] is None else match[2].strip("'\"")
         if value == "":
             raise CtlError("jsonpath wait has to have a value after equal sign, like jsonpath={.status.replicas}=3")
         jsonpath.find(path, {})  # reports a syntax error now, instead of a timeout later
@@ -106,7 +107,8 @@ async def wait(
     """
     ordered = sorted(goal_texts, key=lambda text: text.lower() != "create")
     goals = [None if text == "ready" else parse_goal(text) for text in ordered]
-    seconds, forms = parse_duration(timeout), {text.lower() for text in goal_texts}
+    seconds = parse_duration(timeout)
+    forms = {text.lower() for text in goal_texts}
     deadline = time.monotonic() + (FOREVER_S if seconds < 0 else seconds)
     while not (targets := await find_targets(context, client, words, **which)) and "create" in forms:
         if time.monotonic() >= deadline:

@@ -64,7 +64,9 @@ async def scale(
 
 
 async def _scale(client: Client, target: Target, replicas: int, current: int, version: str, is_dry: bool) -> None:
-    kind, name, namespace = target.kind, target.name, target.namespace
+    kind = target.kind
+    name = target.name
+    namespace = target.namespace
     if current < 0 and not version:
         patch = {"spec": {"replicas": replicas}}
         await client.patch(kind.message, name, patch, namespace=namespace, subresource="scale", dry_run=is_dry)

@@ -93,7 +93,8 @@ class Firewall:
         for obstacle in remaining:
             if obstacle not in self._logged:
                 log.warning("a firewall drops cluster traffic", extra={"cause": str(obstacle)})
-        self._logged, self.tables = remaining, tables
+        self._logged = remaining
+        self.tables = tables
         return remaining
 
     def close(self, bridge: str = "") -> None:

@@ -54,7 +54,8 @@ def _expressions(words: Sequence[str]) -> Iterator[Expression]:
             case "-j" | "-g", [target]:
                 verdict = [_verdict(target, option)]
             case "-i" | "-o", [device]:
-                direction, name = "in" if option == "-i" else "out", device.replace("+", "*")
+                direction = "in" if option == "-i" else "out"
+                name = device.replace("+", "*")
                 yield from _decode(nft.match_device(direction, name, not negated))
             case "-s" | "-d", [network]:
                 end = "source" if option == "-s" else "destination"

@@ -137,7 +137,8 @@ def _ct(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
 
 
 def _fib(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
-    by_type, of_source = 3, 1
+    by_type = 3
+    of_source = 1
     if number(attributes[2]) != by_type:
         raise _NoMatch
     is_local = packet.hook == nft.INPUT and not number(attributes[3]) & of_source
@@ -148,7 +149,8 @@ def _payload(attributes: Attributes, registers: bytearray, packet: Packet) -> No
     headers = {1: packet.network_header, 2: packet.transport_header}
     if 1 not in attributes:
         return
-    offset, length = number(attributes[3]), number(attributes[4])
+    offset = number(attributes[3])
+    length = number(attributes[4])
     content = _lookup(headers, number(attributes[2]))[offset : offset + length]
     if len(content) < length:
         raise _NoMatch
@@ -185,7 +187,8 @@ def _range(attributes: Attributes, registers: bytearray, packet: Packet) -> None
 
 def _match(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
     """An iptables match."""
-    name, info = text(attributes[1]), attributes[3]
+    name = text(attributes[1])
+    info = attributes[3]
     if name not in XTABLES:
         raise _NoMatch
     _require(XTABLES[name](info, packet))
@@ -205,7 +208,8 @@ STEPS: dict[str, Callable[[Attributes, bytearray, Packet], None]] = {
 def _conntrack(info: bytes, packet: Packet) -> bool:
     """The conntrack match, if it tests nothing but the state: ``--ctstate``."""
     match_flags, inverts, states = struct.unpack_from("=HHH", info, 146)
-    by_state, translated = 1, 1 << 7
+    by_state = 1
+    translated = 1 << 7
     if match_flags != by_state:
         return False
     matches = bool(states & packet.state or (packet.is_translated and states & translated))
@@ -215,7 +219,9 @@ def _conntrack(info: bytes, packet: Packet) -> bool:
 def _addrtype(info: bytes, packet: Packet) -> bool:
     """The addrtype match in the layout of revision 1. Revision 0 has its inversion fields where the flags begin."""
     source, destination, flags = struct.unpack_from("=HHI", info)
-    inverts_source, inverts_destination, by_device = 1, 2, 12
+    inverts_source = 1
+    inverts_destination = 2
+    by_device = 12
     if flags & by_device:
         return False
     kind = 1 << (LOCAL if packet.hook == nft.INPUT else UNICAST)

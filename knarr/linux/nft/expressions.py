@@ -81,7 +81,8 @@ def match_network(end: str, address: bytes, mask: bytes, equal: bool = True) -> 
 
 def match_local_destination() -> list[bytes]:
     """``fib daddr type local``: an address of this host."""
-    by_type, of_destination = 3, 1 << 1
+    by_type = 3
+    of_destination = 1 << 1
     load = _expression("fib", attr(1, be32(R0)), attr(2, be32(by_type)), attr(3, be32(of_destination)))
     return [load, _compare(R0, struct.pack("=I", 2))]
 
@@ -157,7 +158,8 @@ def match_socket_mark(bit: int) -> list[bytes]:
 
 def change_mark(clear: int, set_: int) -> list[bytes]:
     """``meta mark set meta mark and not CLEAR or SET``"""
-    keep, add = struct.pack("=I", ~clear & 0xFFFFFFFF), struct.pack("=I", set_)
+    keep = struct.pack("=I", ~clear & 0xFFFFFFFF)
+    add = struct.pack("=I", set_)
     store = _expression("meta", attr(2, be32(3)), attr(3, be32(R0)))
     return [_meta(3, R0), _mask(R0, keep, add), store]
 
@@ -198,7 +200,8 @@ def load_port(register: int) -> bytes:
 def load_original_destination(register: int) -> list[bytes]:
     """Load the original destination address, protocol and port, before translation, into this register and the next
     two."""
-    to_server, keys = attr(3, b"\0"), enumerate((20, 10, 12), register)
+    to_server = attr(3, b"\0")
+    keys = enumerate((20, 10, 12), register)
     return [_expression("ct", attr(1, be32(into)), attr(2, be32(key)), to_server) for into, key in keys]
 
 
@@ -275,7 +278,8 @@ def keep_source() -> list[bytes]:
 
 def zero_tcp_ack() -> list[bytes]:
     """``tcp ackseq set 0``"""
-    checksum_of_internet, checksum_offset = 1, 16
+    checksum_of_internet = 1
+    checksum_offset = 16
     target = attr(2, be32(2)) + attr(3, be32(8)) + attr(4, be32(4)) + attr(5, be32(R0))
     checksum = attr(6, be32(checksum_of_internet)) + attr(7, be32(checksum_offset))
     return [load(bytes(4), R0), _expression("payload", target + checksum)]

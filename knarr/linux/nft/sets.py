@@ -137,7 +137,8 @@ def add_ranges(table: str, name: str, ranges: Iterable[tuple[int, int]]) -> list
 
 def _fill(table: str, name: str, elements: list[bytes], is_new: bool = True) -> list[Request]:
     """Split elements over several messages, because an attribute is limited to 64 KiB."""
-    head, what = attr(1, table) + attr(2, name), f"fill nftables set {name}"
+    head = attr(1, table) + attr(2, name)
+    what = f"fill nftables set {name}"
     flags = NLM_F_CREATE | (NLM_F_EXCL if is_new else 0)
     parts = (elements[start : start + ELEMENTS_MAX] for start in range(0, len(elements), ELEMENTS_MAX))
     return [request(NEWSETELEM, flags, head + nested(3, *part), what) for part in parts]

@@ -15,11 +15,20 @@ R0, R1, R2, R3, R4, R5 = range(8, 14)
 TYPE_IPV4, TYPE_PROTO, TYPE_PORT, TYPE_MARK, TYPE_DEVICE = 7, 12, 13, 19, 20
 """nft's types for the parts of a key (``ipv4_addr``, ``inet_proto``, ``inet_service``...): only listings use them."""
 
-DROP, ACCEPT, JUMP, RETURN = 0, 1, -3, -5
+DROP = 0
+ACCEPT = 1
+JUMP = -3
+RETURN = -5
 PRE_ROUTING, INPUT, FORWARD, OUTPUT, POST_ROUTING = 0, 1, 2, 3, 4
-CT_STATUS_DNAT, CT_STATUS_DYING = 1 << 5, 1 << 9
-CT_INVALID, CT_ESTABLISHED, CT_RELATED, CT_NEW = 1 << 0, 1 << 1, 1 << 2, 1 << 3
-TCP_SYN, TCP_RST, TCP_ACK = 1 << 1, 1 << 2, 1 << 4
+CT_STATUS_DNAT = 1 << 5
+CT_STATUS_DYING = 1 << 9
+CT_INVALID = 1 << 0
+CT_ESTABLISHED = 1 << 1
+CT_RELATED = 1 << 2
+CT_NEW = 1 << 3
+TCP_SYN = 1 << 1
+TCP_RST = 1 << 2
+TCP_ACK = 1 << 4
 VERDICT = 0xFFFFFF00
 """The data type of a verdict map."""
 

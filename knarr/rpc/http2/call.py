@@ -281,7 +281,8 @@ class UnaryCall(Call):
         pieces = type(response) is Pieces
         serialized = response if pieces else self.handler.response_serializer(response)
         if self.metadata and not pieces:
-            pieces, serialized = True, [serialized]
+            pieces = True
+            serialized = [serialized]
         self.done = True
         self.connection.server.handled[self.head.path][_OK] += 1
         if self._timer is not None:

@@ -49,7 +49,8 @@ class Channel:
 
         ``buffer_bytes`` limits how much of a stream is buffered for a caller that does not read; 0 means no limit.
         """
-        self._buffer_bytes, self._ping_interval_s = buffer_bytes, ping_interval_s
+        self._buffer_bytes = buffer_bytes
+        self._ping_interval_s = ping_interval_s
         self._target = target_of(address)
         self._tls = Reloading(tls, tls.client_context) if tls is not None else None
         self._connecting: asyncio.Task[ClientConnection] | None = None
@@ -92,7 +93,8 @@ class Channel:
             metadata: Metadata | None = None,
             wait_for_ready: bool = False,
         ) -> Any:
-            message, head = request_serializer(request), self.head(method, timeout, metadata)
+            message = request_serializer(request)
+            head = self.head(method, timeout, metadata)
             for _ in range(TRIES):
                 caller, reply = await self.start(head, message, timeout, wait_for_ready)
                 try:
@@ -248,7 +250,9 @@ class Stream:
         metadata: Metadata | None = None,
         wait_for_ready: bool = False,
     ) -> None:
-        self._channel, self._encode, self._decode = channel, encode, decode
+        self._channel = channel
+        self._encode = encode
+        self._decode = decode
         self._head = channel.head(method, timeout, metadata)
         self._message = None if request is None else encode(request)
         self._limits = timeout, wait_for_ready

@@ -32,9 +32,11 @@ class ClientConnection(asyncio.Protocol, Events):
 
         With ``buffer_bytes``, the server has to wait once that much of a stream is unread: see :meth:`credit`.
         """
-        self._has_backpressure, self._stream_window = bool(buffer_bytes), buffer_bytes or WINDOW_BYTES
+        self._has_backpressure = bool(buffer_bytes)
+        self._stream_window = buffer_bytes or WINDOW_BYTES
         self._loop = asyncio.get_running_loop()
-        self._ping_interval_s, self._ping_timeout_s = silence_s, ping_timeout_s
+        self._ping_interval_s = silence_s
+        self._ping_timeout_s = ping_timeout_s
         self._closes_on_goaway = closes_on_goaway
         self._transport: Any = None
         self._decoder = hpack.Decoder(max_header_list_size=frames.HEADER_LIST_BYTES_MAX)

@@ -91,7 +91,9 @@ class Core:
     """The state of a connection. ``receive`` takes the peer's bytes, and ``out`` collects those for it."""
 
     def __init__(self, events: Events, is_client: bool, clock: Callable[[], float]) -> None:
-        self._events, self.is_client, self._clock = events, is_client, clock
+        self._events = events
+        self.is_client = is_client
+        self._clock = clock
         self.streams: dict[int, Any] = {}
         self.last_stream = 0
         """The newest stream that the client has opened."""
@@ -101,7 +103,8 @@ class Core:
         self.streams_max = WINDOW_MAX
         """The maximum number of concurrent streams that the peer accepts."""
         self.received_bytes = self._credited_bytes = 0
-        self.has_preface, self.is_configured = is_client, False
+        self.has_preface = is_client
+        self.is_configured = False
         """Whether the client's preface has arrived, and the peer's first SETTINGS."""
         self.is_paused = self.is_closed = False
         """The owner sets these: while the peer does not read, and when no more frames are to be handled."""
@@ -109,7 +112,8 @@ class Core:
         self._rest = b""
         self._block: tuple[int, int, bytearray, int] | None = None
         """An incomplete header block: stream, flags, bytes, frames so far."""
-        self._resets_left, self._reset_at = float(RESETS_BURST), clock()
+        self._resets_left = float(RESETS_BURST)
+        self._reset_at = clock()
 
     # -- sending -------------------------------------------------------------------------------------------------
 
@@ -202,17 +206,21 @@ class Core:
         """Handle the frames that are complete with ``data``. Raises H2ConnectionError."""
         if self._rest:
             data = self._rest + data
-        offset, end, unpack = 0, len(data), frames.HEAD.unpack_from
+        offset = 0
+        end = len(data)
+        unpack = frames.HEAD.unpack_from
         if not self.has_preface:
             if not data.startswith(frames.PREFACE[:end]):
                 raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "this port speaks HTTP/2")
             if end < len(frames.PREFACE):
                 self._rest = data
                 return
-            self.has_preface, offset = True, len(frames.PREFACE)
+            self.has_preface = True
+            offset = len(frames.PREFACE)
         while end - offset >= 9 and not self.is_closed:
             upper, lower, kind, flags, id = unpack(data, offset)
-            start, id = offset + 9, id & WINDOW_MAX
+            start = offset + 9
+            id = id & WINDOW_MAX
             stop = start + (upper << 8 | lower)
             if stop - start > FRAME_BYTES_MAX:
                 raise H2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "a frame is larger than allowed")
@@ -302,7 +310,8 @@ class Core:
             if name == frames.SETTINGS_MAX_CONCURRENT_STREAMS:
                 self.streams_max = value
             elif name == frames.SETTINGS_INITIAL_WINDOW_SIZE:  # it changes the windows of open streams, too
-                delta, self.initial_window = value - self.initial_window, value
+                delta = value - self.initial_window
+                self.initial_window = value
                 for stream in self.streams.values():
                     stream.window += delta
                     if stream.window > WINDOW_MAX:

@@ -74,11 +74,13 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 def header_frames(stream: int, block: bytes, is_end: bool) -> bytes:
     """A header block in as many frames as it needs."""
-    piece, rest = block[:FRAME_BYTES_MAX], block[FRAME_BYTES_MAX:]
+    piece = block[:FRAME_BYTES_MAX]
+    rest = block[FRAME_BYTES_MAX:]
     flags = END_STREAM if is_end else 0
     out = frame(HEADERS, flags if rest else flags | END_HEADERS, stream, piece)
     while rest:
-        piece, rest = rest[:FRAME_BYTES_MAX], rest[FRAME_BYTES_MAX:]
+        piece = rest[:FRAME_BYTES_MAX]
+        rest = rest[FRAME_BYTES_MAX:]
         out += frame(CONTINUATION, 0 if rest else END_HEADERS, stream, piece)
     return out
 

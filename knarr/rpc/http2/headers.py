@@ -130,7 +130,8 @@ def _timeout_s(text: bytes | None) -> float | None:
     """A grpc-timeout: up to 8 digits and a unit."""
     if text is None:
         return None
-    digits, unit = text[:-1], text[-1:].decode("latin-1")
+    digits = text[:-1]
+    unit = text[-1:].decode("latin-1")
     if not digits.isdigit() or len(digits) > 8 or unit not in _UNITS_S:
         raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed grpc-timeout")
     return int(digits) * _UNITS_S[unit]
@@ -149,7 +150,8 @@ def _integer(value: int, bits: int, first: int) -> bytes:
     prefix_max = (1 << bits) - 1
     if value < prefix_max:
         return bytes((first | value,))
-    out, rest = bytearray((first | prefix_max,)), value - prefix_max
+    out = bytearray((first | prefix_max,))
+    rest = value - prefix_max
     while rest > 0x7F:
         out.append(rest & 0x7F | 0x80)
         rest >>= 7

@@ -37,7 +37,8 @@ class OutgoingStream:
     """A running call. A message is sent at once, or queued until the server's flow-control windows allow it."""
 
     def __init__(self, caller: ClientConnection, reply: Reply) -> None:
-        self._caller, self._reply = caller, reply
+        self._caller = caller
+        self._reply = reply
 
     async def wait_for_end(self) -> str:
         """Wait for the call to end, and return the server's status message. Only one may wait. Raises Broken."""

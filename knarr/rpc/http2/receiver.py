@@ -18,7 +18,8 @@ class Receiver(Events):
     """Handles the events of one connection."""
 
     def __init__(self, connection: ConnectionLike) -> None:
-        self._connection, self._server = connection, connection.server
+        self._connection = connection
+        self._server = connection.server
         self._heads = HeadReader()
 
     def on_open(self, id: int, block: bytes, ends: bool) -> None:

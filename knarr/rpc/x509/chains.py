@@ -11,7 +11,9 @@ from knarr.rpc.x509 import names
 from knarr.rpc.x509.certificate import Certificate
 from knarr.rpc.x509.policies import are_policies_valid
 
-SERVER_AUTH, CLIENT_AUTH, ANY_PURPOSE = "1.3.6.1.5.5.7.3.1", "1.3.6.1.5.5.7.3.2", "2.5.29.37.0"
+SERVER_AUTH = "1.3.6.1.5.5.7.3.1"
+CLIENT_AUTH = "1.3.6.1.5.5.7.3.2"
+ANY_PURPOSE = "2.5.29.37.0"
 CANDIDATES_MAX = 100
 """Bounds the work that a peer can cause."""
 
@@ -49,7 +51,10 @@ class _Search:
     """A depth-first search for a valid chain."""
 
     def __init__(self, roots: list[Certificate], intermediates: list[Certificate], now: datetime, purpose: str) -> None:
-        self._roots, self._intermediates, self._now, self._purpose = roots, intermediates, now, purpose
+        self._roots = roots
+        self._intermediates = intermediates
+        self._now = now
+        self._purpose = purpose
         self._candidates = 0
         self._issuer_error = ""
 

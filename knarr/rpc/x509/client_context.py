@@ -51,9 +51,11 @@ class _Socket(_Verifying, ssl.SSLSocket):
 class ClientContext(ssl.SSLContext):
     """Works like ``ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)``, and trusts no CA at first."""
 
-    sslobject_class, sslsocket_class = _Object, _Socket
+    sslobject_class = _Object
+    sslsocket_class = _Socket
     # These hide OpenSSL's settings, and apply to verify_server.
-    verify_mode, check_hostname = ssl.CERT_REQUIRED, True
+    verify_mode = ssl.CERT_REQUIRED
+    check_hostname = True
 
     def __new__(cls, *_: object) -> Self:
         context = super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)

@@ -54,7 +54,8 @@ class Element(NamedTuple):
         content = self.expect(OID)
         if not 0 < len(content) <= 64 or content[-1] & 0x80:
             raise ValueError("malformed object identifier")
-        arcs, arc = [], 0
+        arcs = []
+        arc = 0
         for byte in content:
             arc = arc << 7 | byte & 0x7F
             if not byte & 0x80:
@@ -72,7 +73,8 @@ def read(data: bytes) -> Element:
 
 def read_all(data: bytes) -> list[Element]:
     """The consecutive elements of ``data``."""
-    elements, start = [], 0
+    elements = []
+    start = 0
     while start < len(data):
         content_start, end = _locate_content(data, start)
         elements.append(Element(data[start], data[content_start:end], data[start:end]))

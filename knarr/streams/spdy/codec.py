@@ -95,7 +95,8 @@ class Spdy:
                 raise SpdyError(f"a frame of {size} bytes")
             if len(self._buffer) < 8 + size:
                 return
-            head, payload = bytes(self._buffer[:8]), bytes(self._buffer[8 : 8 + size])
+            head = bytes(self._buffer[:8])
+            payload = bytes(self._buffer[8 : 8 + size])
             del self._buffer[: 8 + size]
             event = self._decode(head, payload)
             if event is not None:

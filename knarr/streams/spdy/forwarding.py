@@ -55,7 +55,8 @@ class SpdyForwarder:
                 task.cancel()
 
     async def _open(self, event: Opened, tasks: asyncio.TaskGroup) -> None:
-        kind, port = event.headers.get("streamtype", "").lower(), event.headers.get("port", "")
+        kind = event.headers.get("streamtype", "").lower()
+        port = event.headers.get("port", "")
         request = event.headers.get("requestid", "") or f"port {port}"
         valid = kind in ("data", "error") and port.isdecimal() and 0 < int(port) < 65536
         if not valid or (request not in self._pairs and len(self._pairs) >= PAIRS_MAX):
@@ -83,7 +84,8 @@ class SpdyForwarder:
             await pair.inbox.put(b"")
 
     async def _forward(self, request: str, pair: Pair) -> None:
-        data, error = pair.streams["data"], pair.streams["error"]
+        data = pair.streams["data"]
+        error = pair.streams["error"]
         failure = ""
         try:
             await self._forward_connection(

@@ -61,7 +61,8 @@ class WebSocket:
         self.protocol = protocol
         self._reader, self._writer = reader, writer
         self._touch = touch
-        self._is_client, self._message_bytes = is_client, message_bytes
+        self._is_client = is_client
+        self._message_bytes = message_bytes
         self._closing = False
         self._header, self._parts = b"", bytearray()  # kept here, so that a canceled receive loses nothing
 
@@ -133,7 +134,8 @@ class WebSocket:
             elif opcode in (TEXT, BINARY, CONTINUATION):
                 self._parts += payload
                 if final:
-                    message, self._parts = bytes(self._parts), bytearray()
+                    message = bytes(self._parts)
+                    self._parts = bytearray()
                     return message
 
     async def _frame(self, received: int) -> tuple[int, bool, bytes]:

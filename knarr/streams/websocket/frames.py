@@ -18,7 +18,8 @@ def mask(data: bytes, key: bytes) -> bytes:
 
 def encode_frame(opcode: int, payload: bytes, masked: bool = False) -> bytes:
     """One unfragmented frame. A client's frames are masked, a server's are not."""
-    size, flag = len(payload), MASKED if masked else 0
+    size = len(payload)
+    flag = MASKED if masked else 0
     if size < 126:
         head = bytes((FIN | opcode, flag | size))
     elif size < 1 << 16:

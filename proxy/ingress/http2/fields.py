@@ -33,7 +33,8 @@ Head = Request | Response | Fields
 def interpret(fields: list[tuple[bytes, bytes]]) -> Head:
     """Return the head of a request or a response, or trailers, which have no pseudo-headers. Raises H2StreamError."""
     count = next((at for at, (name, _) in enumerate(fields) if not name.startswith(b":")), len(fields))
-    pseudo, regular = dict(fields[:count]), fields[count:]
+    pseudo = dict(fields[:count])
+    regular = fields[count:]
     if len(pseudo) != count or not all(_is_allowed(*field) for field in regular):
         raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed headers")
     if not pseudo:
@@ -53,7 +54,8 @@ def _is_allowed(name: bytes, value: bytes) -> bool:
 
 
 def _request(pseudo: dict[bytes, bytes], regular: list[tuple[bytes, bytes]]) -> Request:
-    method, target = pseudo.get(b":method", b""), pseudo.get(b":path", b"")
+    method = pseudo.get(b":method", b"")
+    target = pseudo.get(b":path", b"")
     hosts = {value for name, value in regular if name == b"host"}
     host = pseudo.get(b":authority") or next(iter(hosts), b"")
     is_valid = (

@@ -41,7 +41,8 @@ class Stream(core.Stream):
 
     def __init__(self, session: Any, id: int, handler: StreamHandler) -> None:
         core.Stream.__init__(self, id, session.core.initial_window)
-        self.session, self.handler = session, handler
+        self.session = session
+        self.handler = handler
         self.is_last = False  # nothing is sent after what is queued
         self.is_full = self.is_held = False
         self.late_frames = 0  # frames with data that arrived after this side had finished
@@ -55,7 +56,8 @@ class Stream(core.Stream):
 
     def send(self, data: bytes) -> None:
         """Send a part of the body, or queue it until the peer's windows allow it."""
-        connection, size = self.session.core, len(data)
+        connection = self.session.core
+        size = len(data)
         if connection.fits(self, size):
             connection.send(frames.HEAD.pack(size >> 8, size & 0xFF, frames.DATA, 0, self.id))
             connection.send(data)

@@ -74,7 +74,8 @@ def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold
     signal = SIGNALS[threshold.signal]
     text = f"The node was low on resource: {signal.resource}. "
     if (level := levels.get(threshold.signal)) is not None:
-        required, available = required_available(threshold, level), level.available
+        required = required_available(threshold, level)
+        available = level.available
         text += (
             f"Threshold quantity: {_text(required, signal.notation)}, available: {_text(available, signal.notation)}. "
         )

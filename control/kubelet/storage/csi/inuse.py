@@ -19,7 +19,10 @@ class VolumesInUseReporter:
 
     def __init__(self, client: Client, node: str, pods: Path, records: str) -> None:
         """``records``: the pattern of the records' paths below ``pods``."""
-        self._client, self._node, self._pods, self._records = client, node, pods, records
+        self._client = client
+        self._node = node
+        self._pods = pods
+        self._records = records
         self._reported: list[str] | None = None
         self._writing = asyncio.Lock()
         self._changed = asyncio.Event()

@@ -59,8 +59,11 @@ class Mounter:
     """``pods`` holds the directories of pods, ``stages`` the volumes that are staged on this node."""
 
     def __init__(self, client: Client, node: str, plugins: Plugins, pods: Path, stages: Path) -> None:
-        self._client, self._node, self.plugins = client, node, plugins
-        self._pods, self._stages = pods, stages
+        self._client = client
+        self._node = node
+        self.plugins = plugins
+        self._pods = pods
+        self._stages = stages
         self.in_use = VolumesInUseReporter(client, node, pods, f"*/volumes/{CSI_DIR}/*/{RECORD}")
         self._busy: defaultdict[tuple[str, str], asyncio.Lock] = defaultdict(asyncio.Lock)
         """By driver and handle: held during a mount or unmount, so one pod's unmount cannot race another's mount."""
@@ -91,7 +94,8 @@ class Mounter:
 
     async def _mount(self, pod: core.Pod, volume: VolumeSpec) -> Path:
         volume_dir = self._pods / pod.metadata.uid / "volumes" / CSI_DIR / volume.name
-        target, record = volume_dir / MOUNT, volume_dir / RECORD
+        target = volume_dir / MOUNT
+        record = volume_dir / RECORD
         known = read_record(record)
         driver = self.plugins.drivers.get(volume.driver)
         if known.get("mounted") and is_mounted(target):  # a reboot has removed the mount, but not the record
@@ -105,7 +109,8 @@ class Mounter:
                 f"volume {volume.name}: driver name {volume.driver} not found in the list of registered CSI drivers"
             )
         csi_driver = await self._get_csi_driver(volume.driver)
-        mode, modes = "Ephemeral" if volume.is_ephemeral else "Persistent", csi_driver.spec.volumeLifecycleModes
+        mode = "Ephemeral" if volume.is_ephemeral else "Persistent"
+        modes = csi_driver.spec.volumeLifecycleModes
         if modes and mode not in modes:
             raise ConfigError(f"volume {volume.name}: volumeLifecycleModes of CSIDriver {volume.driver} lacks {mode}")
         volume_dir.mkdir(parents=True, exist_ok=True)
@@ -148,10 +153,8 @@ class Mounter:
     ) -> None:  # fmt: skip
         """Call the driver to mount the volume for the pod. Raises ConfigError, AioRpcError."""
         staged = self._stage_of(volume.driver, volume.handle) if driver.stages and not volume.is_ephemeral else ""
-        tokens, with_pod_info = (
-            await tokens_of(self._client, pod, csi_driver),
-            csi_driver.spec.podInfoOnMount or volume.is_ephemeral,
-        )
+        tokens = await tokens_of(self._client, pod, csi_driver)
+        with_pod_info = csi_driver.spec.podInfoOnMount or volume.is_ephemeral
         is_secret = csi_driver.spec.serviceAccountTokenInSecrets
         await stub.NodePublishVolume(
             csi.NodePublishVolumeRequest(
@@ -247,7 +250,8 @@ class Mounter:
 
         Raises ConfigError.
         """
-        name, until = attachment_name(volume.driver, volume.handle, self._node), time.monotonic() + ATTACH_S
+        name = attachment_name(volume.driver, volume.handle, self._node)
+        until = time.monotonic() + ATTACH_S
         while True:
             try:
                 attachment = await self._client.get(VolumeAttachment, name)

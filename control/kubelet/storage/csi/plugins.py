@@ -28,7 +28,8 @@ from knarr.rpc.serving import open_channel
 
 log = logging.getLogger(__name__)
 
-CSI_PLUGIN, DEVICE_PLUGIN = "CSIPlugin", "DRAPlugin"
+CSI_PLUGIN = "CSIPlugin"
+DEVICE_PLUGIN = "DRAPlugin"
 DEVICE_API = "v1.DRAPlugin"
 """The version of the DRA plugin API that this kubelet supports."""
 POLL_S = 1.0
@@ -59,7 +60,9 @@ class Plugins:
     """The drivers that have registered in ``registry_dir``. Call ``run`` to discover them."""
 
     def __init__(self, client: Client, node: str, registry_dir: Path) -> None:
-        self._client, self._node, self._registry_dir = client, node, registry_dir
+        self._client = client
+        self._node = node
+        self._registry_dir = registry_dir
         self.drivers: dict[str, Driver] = {}
         self.device_drivers: dict[str, str] = {}
         """The sockets of drivers for devices, by name."""
@@ -215,7 +218,8 @@ async def describe(name: str, endpoint: str) -> Driver:
         stub = NodeStub(channel)
         info = await stub.NodeGetInfo(csi.NodeGetInfoRequest(), timeout=TIMEOUT_S)
         response = await stub.NodeGetCapabilities(csi.NodeGetCapabilitiesRequest(), timeout=TIMEOUT_S)
-    supported, RPC = {capability.rpc.type for capability in response.capabilities}, csi.NodeServiceCapability.RPC
+    supported = {capability.rpc.type for capability in response.capabilities}
+    RPC = csi.NodeServiceCapability.RPC
     return Driver(
         name, endpoint, info.node_id, RPC.STAGE_UNSTAGE_VOLUME in supported, RPC.EXPAND_VOLUME in supported,
         RPC.VOLUME_MOUNT_GROUP in supported, info.max_volumes_per_node, dict(info.accessible_topology.segments),

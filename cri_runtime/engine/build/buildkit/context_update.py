@@ -30,7 +30,8 @@ class ContextUpdate:
     def __init__(self, context: CachedContext, trusts_listing: bool) -> None:
         self._context = context
         self._previous = context.listing() if trusts_listing else None
-        self._listing, self._size_bytes = b"", 0
+        self._listing = b""
+        self._size_bytes = 0
         self._obsolete: list[bk.File] = []
 
     def select(self, entries: Sequence[bytes]) -> list[int]:
@@ -43,7 +44,8 @@ class ContextUpdate:
         if self._listing == self._previous:
             return []
         previous = dict.fromkeys(_split(self._previous or b""))
-        selected, directories = [], set()
+        selected = []
+        directories = set()
         for index, entry in enumerate(entries):
             file = parse_entry(entry)
             self._size_bytes += _BLOCK_BYTES if is_directory(file) else file.size + -file.size % _BLOCK_BYTES

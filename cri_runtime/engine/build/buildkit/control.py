@@ -41,7 +41,8 @@ VERSION = bk.Version(package="knarr", version="v0.13.0")
 """The oldest BuildKit version that has all the calls implemented here."""
 _ERRORS = (*EXPECTED_ERRORS, ImageError, grpc.aio.AioRpcError)
 """Expected build errors, which are reported to the client."""
-_CONTROL, _GATEWAY = "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge"
+_CONTROL = "moby.buildkit.v1.Control"
+_GATEWAY = "moby.buildkit.v1.frontend.LLBBridge"
 _GATEWAY_CAPS = (
     *("solve.base", "return", "returnmap", "proto.refarray", "reference.output", "frontend.inputs"),
     *("importcaches", "readfile", "statfile", "gateway.evaluate", "gateway.solve.evaluate"),
@@ -75,11 +76,13 @@ class _Services:
     """The RPC handlers of one connection. ``cleanup`` closes with the connection."""
 
     def __init__(self, engine: Engine, cleanup: AsyncExitStack) -> None:
-        self._engine, self._cleanup = engine, cleanup
+        self._engine = engine
+        self._cleanup = cleanup
         self._jobs: defaultdict[str, _Job] = defaultdict(_Job)
 
     def handlers(self) -> list[Any]:
-        unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler
+        unary = grpc.unary_unary_rpc_method_handler
+        stream = grpc.unary_stream_rpc_method_handler
         control = {
             "Info": _method(unary, self._info, bk.Empty),
             "ListWorkers": _method(unary, self._workers, bk.Empty),
@@ -128,7 +131,8 @@ class _Services:
             return bk.SolveResponse(exported=await exporters.export(client, image_id))
 
     async def _build(self, job: _Job, gateway: bk.GatewayRequest) -> str:
-        request, frontend_options = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S), gateway.options
+        request = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S)
+        frontend_options = gateway.options
         options.check_frontend(gateway.frontend, frontend_options)
         if request.source_policy_session and await (await session.find(request.source_policy_session)).has_policy():
             support.refuse_policies()

@@ -25,7 +25,9 @@ class Exporters:
     """The outputs of one build."""
 
     def __init__(self, engine: Engine, feed: Feed, exporters: Sequence[bk.Exporter]) -> None:
-        self._engine, self._feed, self._exporters = engine, feed, exporters
+        self._engine = engine
+        self._feed = feed
+        self._exporters = exporters
 
     @property
     def tags(self) -> list[str]:
@@ -88,7 +90,8 @@ class Exporters:
 
     async def _send(self, client: Session, number: int, title: str, chunks: AsyncGenerator[pb.Chunk, None]) -> None:
         is_directory = self._exporters[number].type == "local"
-        message, options = bk.Packet if is_directory else bk.Bytes, {"buildkit_attachable_exporter_id": [str(number)]}
+        message = bk.Packet if is_directory else bk.Bytes
+        options = {"buildkit_attachable_exporter_id": [str(number)]}
         with self._feed.step(title), client.stream(_SEND, message, **options) as stream, ExitStack() as opened:
             async with aclosing(chunks):
                 if is_directory:

@@ -20,7 +20,8 @@ from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.rpc.http2.channel import Stream
 
 # The bits of Go's fs.FileMode.
-_DIRECTORY, _SYMLINK = 1 << 31, 1 << 27
+_DIRECTORY = 1 << 31
+_SYMLINK = 1 << 27
 _SPECIAL = 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19
 """Devices, pipes, sockets and irregular files. They are omitted from a build context."""
 _FLAGS = {0o4000: 1 << 23, 0o2000: 1 << 22, 0o1000: 1 << 20}
@@ -36,7 +37,8 @@ Select = Callable[[Sequence[bytes]], Iterable[int]]
 class _Encoded:
     """A Packet that is received without decoding it: most entries of a listing are only compared."""
 
-    SerializeToString, FromString = bk.Packet.SerializeToString, bytes
+    SerializeToString = bk.Packet.SerializeToString
+    FromString = bytes
 
 
 @dataclass
@@ -62,7 +64,8 @@ async def receive(
     The client applies the patterns ``only`` and ``without``. It sends several files concurrently, so each is written to
     a range reserved for its size. Raises BuildError, AioRpcError, OSError.
     """
-    fd, received = spool.fileno(), 0
+    fd = spool.fileno()
+    received = 0
     gaps: dict[int, _Gap] = {}
     options = {"dir_name": [directory], "followpaths": only, "exclude_patterns": without}
     with session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Encoded, **options) as stream:
@@ -134,7 +137,8 @@ def _write_headers(fd: int, listing: Sequence[bytes], selected: Iterable[int]) -
 
 def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:
     """Write a chunk of a file. A file that has grown is truncated to the size in its header."""
-    gap, data = gaps.get(packet.id), packet.data
+    gap = gaps.get(packet.id)
+    data = packet.data
     if gap is not None and data:
         gap.at += os.pwrite(fd, data[: gap.end - gap.at], gap.at)
     elif gap is None or gaps.pop(packet.id).at < gap.end:

@@ -46,7 +46,9 @@ class DockerfileError(EngineError):
 
     def __init__(self, message: str, start: pb.BuildStart, line: int) -> None:
         super().__init__(message)
-        self.filename, self.dockerfile, self.line = start.dockerfile_path, start.dockerfile, line
+        self.filename = start.dockerfile_path
+        self.dockerfile = start.dockerfile
+        self.line = line
 
 
 class Frontend:
@@ -55,8 +57,11 @@ class Frontend:
     def __init__(
         self, engine: Engine, client: session.Session, feed: Feed, start: pb.BuildStart, options: Mapping[str, str]
     ) -> None:
-        self._engine, self._client, self._feed = engine, client, feed
-        self._start, self._options = start, options
+        self._engine = engine
+        self._client = client
+        self._feed = feed
+        self._start = start
+        self._options = options
         self._cleanup = AsyncExitStack()
         self._open_files = self._cleanup.enter_context(ExitStack())
         self._bases: dict[str, ImageConfig] = {}
@@ -92,7 +97,8 @@ class Frontend:
     async def _run(
         self, start: pb.BuildStart, context: Context | None, steps: InstructionProgress | None = None
     ) -> str:
-        result, kept = "", None
+        result = ""
+        kept = None
         if isinstance(context, CachedContext):
             start.kept_context = context.name
             kept, context = context, None
@@ -182,10 +188,8 @@ class Frontend:
         without: Iterable[str] = (),
         select: filesync.Select | None = None,
     ) -> IO[bytes]:
-        spool, report = (
-            builder.new_spool(self._engine, self._open_files),
-            partial(step.transfer, f"transferring {name}:"),
-        )
+        spool = builder.new_spool(self._engine, self._open_files)
+        report = partial(step.transfer, f"transferring {name}:")
         await filesync.receive(await self._session_of(name), name, spool, report, only, without, select)
         return spool
 
@@ -197,9 +201,11 @@ class Frontend:
 
     async def _plan_inputs(self) -> BuildInputs:
         """Plan the build for each platform, and provide the images that it uses."""
-        start, needs = self._start, BuildInputs()
+        start = self._start
+        needs = BuildInputs()
         dockerfile = parser.parse(start.dockerfile)
-        instructions, args = read(dockerfile), dict(start.build_args)
+        instructions = read(dockerfile)
+        args = dict(start.build_args)
         for text in start.platform.split(","):
             platform = Platform.parse(text) if text else Platform.host()
             plan = plan_build(instructions, args, start.target, platform, dockerfile.escape, self._contexts)
@@ -237,7 +243,8 @@ class Frontend:
 
     async def _pull(self, reference: Reference, platform: str, step: Step) -> str:
         """Pull a base image, and return its id."""
-        request, image_id = pb.PullRequest(image=str(reference), platform=platform, is_base=True), ""
+        request = pb.PullRequest(image=str(reference), platform=platform, is_base=True)
+        image_id = ""
         if login := await self._maybe_login(reference.domain):
             request.auth.CopyFrom(login)
         try:

@@ -37,9 +37,11 @@ class BuildInputs:
         final_states: dict[int, StageState] = {}
         for stage in plan.stages:
             if isinstance(stage.base, int):
-                config, variables = final_states[stage.base].config, final_states[stage.base].variables
+                config = final_states[stage.base].config
+                variables = final_states[stage.base].variables
             else:
-                config, variables = bases.get(stage.base, ImageConfig()), {}
+                config = bases.get(stage.base, ImageConfig())
+                variables = {}
             state = begin(StageState(config, args, plan.global_args, escape, variables))
             self.steps[stage.title] = 1
             for instruction in (*read_triggers(config.on_build, stage.line, escape), *stage.instructions):

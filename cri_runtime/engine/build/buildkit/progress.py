@@ -111,7 +111,8 @@ class InstructionProgress:
     """Converts the builder's messages to steps. ``totals`` holds the number of steps in each stage."""
 
     def __init__(self, feed: Feed, totals: Mapping[str, int]) -> None:
-        self._feed, self._totals = feed, totals
+        self._feed = feed
+        self._totals = totals
         self._started: Counter[tuple[str, str]] = Counter()
         self._running: dict[str, tuple[Step, int]] = {}
         """Each step and its line in the Dockerfile, by the builder's id."""
@@ -148,7 +149,8 @@ class InstructionProgress:
 
     def _name(self, progress: pb.Progress) -> str:
         """``[linux/arm64 builder 2/5] RUN make``: the platform if there are several, and likewise the stage."""
-        platform, stage = progress.id.rpartition(" ")[0], progress.stage
+        platform = progress.id.rpartition(" ")[0]
+        stage = progress.stage
         self._started[platform, stage] += 1
         if not stage.isdecimal():
             title = stage

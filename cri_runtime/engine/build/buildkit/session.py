@@ -39,7 +39,8 @@ class Session(Channel):
     def __init__(self, caller: ClientConnection | None, shared_key: str = "") -> None:
         """``caller`` is None for a build without a session."""
         super().__init__("client")
-        self._session_caller, self.shared_key = caller, shared_key
+        self._session_caller = caller
+        self.shared_key = shared_key
 
     async def _connect(self) -> ClientConnection:
         if self._session_caller is None or not self._session_caller.is_open:
@@ -51,9 +52,11 @@ class Session(Channel):
         """Open a bidirectional stream of ``message`` for the block. ``options`` become its metadata."""
         metadata: list[tuple[str, str]] = []
         for name, values in options.items():
-            key, texts = name.replace("_", "-"), list(values)
+            key = name.replace("_", "-")
+            texts = list(values)
             if not all(text.isascii() and text.isprintable() for text in texts):
-                metadata, texts = [*metadata, (f"{key}-encoded", "1")], list(map(quote_plus, texts))
+                metadata = [*metadata, (f"{key}-encoded", "1")]
+                texts = list(map(quote_plus, texts))
             metadata += [(key, text) for text in texts]
         stream = Stream(self, method, message.SerializeToString, message.FromString, None, metadata=metadata)
         try:
@@ -153,7 +156,8 @@ async def find(session_id: str) -> Session:
 
 async def serve_session(headers: Mapping[str, str], transport: Any, chunks: AsyncIterator[bytes]) -> None:
     """Make a session available to builds until its connection closes. ``chunks`` is the data from the client."""
-    session_id, caller = headers.get(ID_HEADER, ""), ClientConnection(PING_INTERVAL_S, PING_TIMEOUT_S)
+    session_id = headers.get(ID_HEADER, "")
+    caller = ClientConnection(PING_INTERVAL_S, PING_TIMEOUT_S)
     waiting = _sessions.setdefault(session_id, asyncio.get_running_loop().create_future())
     if waiting.done():
         raise BadRequest(f"session {session_id} already exists")

@@ -83,7 +83,8 @@ def _check_options(options: Mapping[str, str]) -> Iterator[str]:
 
 def check_exporter(exporter: bk.Exporter) -> list[str]:
     """The warnings for an output. Raises Unsupported."""
-    kind, attributes = exporter.type, exporter.attributes
+    kind = exporter.type
+    attributes = exporter.attributes
     if kind not in EXPORTERS:
         raise Unsupported(f'exporter "{kind}" could not be found')
     if attributes.get("tar", "true").lower() not in TRUE:

@@ -16,8 +16,12 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.nft import GETTABLE, dump
 from knarr.linux.privileges import read_privileges
 
-USER, NAMESPACES, NETWORK = "create a user namespace", "create namespaces", "change the network"
-MOUNT, SYSTEM, OVERLAY = "mount file systems", "use its own /proc and /sys", "mount overlayfs"
+USER = "create a user namespace"
+NAMESPACES = "create namespaces"
+NETWORK = "change the network"
+MOUNT = "mount file systems"
+SYSTEM = "use its own /proc and /sys"
+OVERLAY = "mount overlayfs"
 
 
 def steps() -> Iterator[str]:

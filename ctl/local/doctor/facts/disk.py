@@ -57,5 +57,6 @@ class DiskAndClock(Kernel):
 
         from knarr.linux.libc import syscall
 
-        timex_bytes, time_error = 208, 5
+        timex_bytes = 208
+        time_error = 5
         return syscall("adjtimex", ctypes.create_string_buffer(timex_bytes)) != time_error

@@ -20,7 +20,11 @@ from knarr.linux import host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
 
-CONTAINER, CHROOT, USER_NAMESPACE, WSL, PI = "a container", "a chroot", "a user namespace", "WSL", "a Raspberry Pi"
+CONTAINER = "a container"
+CHROOT = "a chroot"
+USER_NAMESPACE = "a user namespace"
+WSL = "WSL"
+PI = "a Raspberry Pi"
 USERNS_SYSCTLS = {
     "kernel.apparmor_restrict_unprivileged_userns": 1,
     "kernel.unprivileged_userns_clone": 0,

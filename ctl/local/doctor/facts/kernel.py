@@ -14,7 +14,8 @@ from knarr.ctl.local.doctor.facts.installation import Program
 from knarr.ctl.local.doctor.facts.parsing import Mount, parse_config, parse_mounts
 from knarr.ctl.local.host.stop_unit import can_leave_session
 
-PROC, SYS = Path("/proc"), Path("/proc/sys")
+PROC = Path("/proc")
+SYS = Path("/proc/sys")
 LOGIND = (Path("/etc/systemd/logind.conf"), Path("/usr/lib/systemd/logind.conf.d"), Path("/etc/systemd/logind.conf.d"))
 """Later files take precedence."""
 

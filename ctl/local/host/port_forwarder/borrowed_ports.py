@@ -25,7 +25,8 @@ from knarr.linux import nft, redirects
 from knarr.linux.constants import SO_PEERCRED
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 
-BORROWED, REQUESTED = "borrowed", "requested"
+BORROWED = "borrowed"
+REQUESTED = "requested"
 TABLE = f"{redirects.PREFIX}forwarder"
 CREDENTIALS = struct.Struct("=iII")
 USER = rootless_user()

@@ -82,7 +82,8 @@ class Relays:
     """The relays on one side. ``plan`` has the target port of each, ``refused`` the reasons why some are not open."""
 
     def __init__(self, side: NetworkNamespace, choose: Callable[[Port, Endpoint, Endpoint], Hop]) -> None:
-        self._side, self._choose = side, choose
+        self._side = side
+        self._choose = choose
         self._listeners = side.call(sockets.Listeners)
         self._open: dict[Port, Relay] = {}
         self.plan: dict[Port, Port] = {}
@@ -127,7 +128,8 @@ class Forwarder:
         first = source_for(DEFAULT_ROUTE_PROBE)
         addresses = [DUMMY_ADDRESS if is_loopback(first) else first, *(str(address.ip) for address in interfaces())]
         self._shared = list(dict.fromkeys(addresses))
-        self._host, self._cluster = NetworkNamespace(), NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
+        self._host = NetworkNamespace()
+        self._cluster = NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
         self._translated = self._cluster.call(sockets.TranslatedPorts)
         self._inward = Relays(self._host, self._route_to_cluster)
@@ -153,7 +155,8 @@ class Forwarder:
 
     def poll(self) -> None:
         """Reconcile if anything has changed. This is all that an idle forwarder runs. Raises OSError."""
-        now, gateway_state = time.monotonic(), (self._gateway.program, self._gateway.uplink)
+        now = time.monotonic()
+        gateway_state = (self._gateway.program, self._gateway.uplink)
         requested = self._requested_signals.from_others(self._borrowed)
         inputs = *map(_version_of, self._files), os.pread(self._lowest_port, 16, 0), gateway_state, requested
         if (

@@ -38,7 +38,9 @@ log = logging.getLogger(__name__)
 ADDRESS, PORT = "169.254.1.1", 1
 """The gateway's address, and the port of its relays."""
 RELAYS = [Port(protocol, ADDRESS, PORT) for protocol in (conntrack.TCP, conntrack.UDP)]
-INTERFACE, LINK, TABLE = "eth0", "cluster", "gateway"
+INTERFACE = "eth0"
+LINK = "cluster"
+TABLE = "gateway"
 MTU = 1500
 MARK = LOCAL_TABLE = 1
 RTM_NEWRULE, FRA_FWMARK, RTN_LOCAL, RT_SCOPE_HOST, TO_TABLE = 32, 10, 2, 254, 1
@@ -98,7 +100,8 @@ class Gateway(NetworkNamespace):
                 self._use("")
                 if not self.uplink:  # it has never worked
                     break
-                restarts, failures = self.uplink["restarts"] + 1, failures_after(failures, time.monotonic() - started)
+                restarts = self.uplink["restarts"] + 1
+                failures = failures_after(failures, time.monotonic() - started)
                 self.uplink = {"name": name, "pid": 0, "restarts": restarts, "reason": reason, "ended_at": time.time()}
                 await asyncio.sleep(backoff_s(failures, BACKOFF_SHORT_S))
 

@@ -28,7 +28,9 @@ class Monitor:
     def __init__(self, keeper_pid: int, report: str, restarts: str) -> None:
         from knarr.linux import compat  # run as a script, this module can import others only once sys.path is set
 
-        self._keeper_pid, self._report, self._restarts_file = keeper_pid, report, restarts
+        self._keeper_pid = keeper_pid
+        self._report = report
+        self._restarts_file = restarts
         self._keeper_pidfd = compat.pidfd_open(keeper_pid)
         self._log = os.open("/proc/self/fd/2", os.O_WRONLY | os.O_APPEND)  # a lock of our own needs a new descriptor
 
@@ -37,9 +39,12 @@ class Monitor:
         from knarr.ctl.supervisor import children, policy
         from knarr.ctl.supervisor.spec import describe_exit, exit_reason
 
-        log, restarts, failures = "/proc/self/fd/2", 0, 0
+        log = "/proc/self/fd/2"
+        restarts = 0
+        failures = 0
         while True:
-            started_at, log_size = time.monotonic(), children.size_of(log)
+            started_at = time.monotonic()
+            log_size = children.size_of(log)
             pid = self._start()
             if not restarts:
                 with suppress(BrokenPipeError):  # the command was interrupted
@@ -48,7 +53,8 @@ class Monitor:
             code = self._wait_for_exit(pid)
             fcntl.flock(self._log, fcntl.LOCK_EX)
             outcome = "exited with an unknown code" if code is None else describe_exit(code)
-            restarts, failures = restarts + 1, policy.failures_after(failures, time.monotonic() - started_at)
+            restarts = restarts + 1
+            failures = policy.failures_after(failures, time.monotonic() - started_at)
             self._record(restarts, exit_reason(outcome, code, children.last_line(log, log_size)))
             self._sleep(policy.backoff_s(failures, policy.BACKOFF_SHORT_S))
 

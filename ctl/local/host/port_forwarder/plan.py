@@ -10,7 +10,9 @@ from typing import NamedTuple
 
 from knarr.linux.host_access import FORWARDED_HOST, shift_port
 
-ANY, LOCALHOST, LOCALHOST6 = "0.0.0.0", "127.0.0.1", "::1"
+ANY = "0.0.0.0"
+LOCALHOST = "127.0.0.1"
+LOCALHOST6 = "::1"
 LOAD_BALANCERS = "10.98."
 LOAD_BALANCERS_ON_HOST = "127.98."
 """The prefix of all load balancer addresses, in the cluster and on the host."""

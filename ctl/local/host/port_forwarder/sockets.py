@@ -83,19 +83,23 @@ class Listeners:
         """Whether :meth:`refresh` is due. Raises OSError."""
         counts = [IN_USE.findall(os.pread(fd, 400, 0)) for fd in self._counters]
         if counts != self._counts:
-            self._counts, self._busy_until = counts, now + BUSY_S
+            self._counts = counts
+            self._busy_until = now + BUSY_S
         return now < self._busy_until or now >= self._relist_at
 
     def refresh(self, now: float) -> bool:
         """List the sockets, and return whether ``ports`` has changed. Raises OSError."""
-        messages, before = [self._kernel.request(dump) for _, dump in DUMPS], self.ports
+        messages = [self._kernel.request(dump) for _, dump in DUMPS]
+        before = self.ports
         self._relist_at = now + RELIST_S
         if messages == self._messages:
             return False
-        self._messages, self.ports = messages, {}
+        self._messages = messages
+        self.ports = {}
         for (protocol, _), listed in zip(DUMPS, messages, strict=True):
             for message in listed:
-                number, (inode,) = int.from_bytes(message.payload[4:6]), struct.unpack_from("=I", message.payload, 68)
+                number = int.from_bytes(message.payload[4:6])
+                (inode,) = struct.unpack_from("=I", message.payload, 68)
                 if (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL) and (address := _address_of(message.payload)):
                     self.ports[inode] = Port(protocol, address, number)
         return self.ports != before

@@ -31,7 +31,8 @@ def ranges_in(text: str, names: Collection[str]) -> Ranges:
     ranges: Ranges = []
     for fields in (line.strip().split(":") for line in text.splitlines()):
         if len(fields) == 3 and fields[0] in names and fields[1].isdecimal() and fields[2].isdecimal():
-            first, count = int(fields[1]), int(fields[2])
+            first = int(fields[1])
+            count = int(fields[2])
             if count and not any(first < other + length and other < first + count for other, length in ranges):
                 ranges.append((first, count))
     return ranges
@@ -39,7 +40,8 @@ def ranges_in(text: str, names: Collection[str]) -> Ranges:
 
 def mapping(own: int, ranges: Ranges) -> list[int]:
     """The arguments of newuidmap: the first id inside, the first id outside and the count of each range. Pure."""
-    numbers, inside = [0, own, 1], 1
+    numbers = [0, own, 1]
+    inside = 1
     for first, count in ranges:
         numbers += [inside, first, count]
         inside += count

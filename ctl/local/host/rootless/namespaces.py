@@ -186,7 +186,8 @@ def _is_alone(file: int) -> bool:
 
 def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
     """Join the cluster's namespaces, creating them first if there are none. Raises LocalClusterError."""
-    record, is_fresh = before, False
+    record = before
+    is_fresh = False
     if not before.holder.alive():
         if is_fresh := not (member := _surviving_component(layout)):
             _stop_orphaned_pods(layout)
@@ -290,7 +291,8 @@ def _userns_error(cause: OSError) -> LocalClusterError:
 
 def _join(record: Record, is_fresh: bool) -> None:
     """Join the keeper's namespaces, and set them up if they are new. Raises LocalClusterError."""
-    user, home = os.geteuid(), Path.home()
+    user = os.geteuid()
+    home = Path.home()
     if record.has_cgroup:
         cgroup.join(record.pid, os.getpid())
     try:

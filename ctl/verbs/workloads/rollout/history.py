@@ -49,7 +49,8 @@ def template_in(revision: Any) -> Any:
 
 def annotations_with(revision: "Revision", deployment: "Workload") -> dict[str, str]:
     """The deployment's annotations after an undo: those of the old ReplicaSet, including the change cause."""
-    then, now = revision.metadata.annotations, deployment.metadata.annotations
+    then = revision.metadata.annotations
+    now = deployment.metadata.annotations
     preserved = {key: now[key] for key in PRESERVED_ANNOTATIONS if key in now}
     return preserved | {key: value for key, value in then.items() if key not in PRESERVED_ANNOTATIONS}
 
@@ -140,7 +141,9 @@ async def _undo(client: Client, kind: Kind, obj: "Workload", to_revision: int, d
     patch = [{"op": "replace", "path": "/spec/template", "value": template}]
     if kind.native == "Deployment":
         patch.append({"op": "add", "path": "/metadata/annotations", "value": annotations_with(target, obj)})
-    name, namespace, is_dry = obj.metadata.name, obj.metadata.namespace, dry_run == "server"
+    name = obj.metadata.name
+    namespace = obj.metadata.namespace
+    is_dry = dry_run == "server"
     return await client.patch(kind.message, name, patch, namespace, "json", dry_run=is_dry), "rolled back"
 
 

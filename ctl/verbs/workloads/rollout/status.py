@@ -69,7 +69,8 @@ async def _wait(client: Client, obj: "Workload", text: str, deadline: float | No
 
 async def _follow(client: Client, obj: "Workload", text: str) -> None:
     """Print each change of the progress, which was ``text`` so far, until the rollout is complete."""
-    version, fields = obj.metadata.resourceVersion, f"metadata.name={obj.metadata.name}"
+    version = obj.metadata.resourceVersion
+    fields = f"metadata.name={obj.metadata.name}"
     while True:
         events = client.watch(type(obj), obj.metadata.namespace, field_selector=fields, resource_version=version)
         try:
